@@ -1,4 +1,4 @@
-// Shows changed goods on an open page. Without it, they appear when the page is loaded again.
+// Shows changed goods on an open page, and keeps the visitor's exact place after Add to cart. The shop also works without it.
 "use strict";
 
 let source = null;
@@ -36,14 +36,35 @@ function show(fresh) {
   if (old.innerHTML === fresh.innerHTML) return true;
   // A button must not be replaced while it is held down.
   if (old.matches(":active")) return false;
-  const focused = old.querySelector("button:focus")?.getAttribute("aria-label");
+  const focused = old.querySelector("a:focus, button:focus")?.getAttribute("aria-label");
   old.replaceWith(fresh);
   // People who use the keyboard keep their place.
-  for (const button of fresh.querySelectorAll("button")) {
-    if (button.getAttribute("aria-label") === focused) button.focus({ preventScroll: true });
-  }
+  focusOn(focused);
   return true;
 }
 
+function focusOn(label) {
+  for (const control of document.querySelectorAll("#goods [aria-label]")) {
+    if (control.getAttribute("aria-label") === label) control.focus({ preventScroll: true });
+  }
+}
+
+function notePlace({ target }) {
+  if (!target.closest("#goods")) return;
+  const label = target.querySelector("button").getAttribute("aria-label");
+  sessionStorage.setItem("place", JSON.stringify({ top: scrollY, label }));
+}
+
+// The fragment of the address only brings the product into view.
+function restorePlace() {
+  const place = JSON.parse(sessionStorage.getItem("place"));
+  sessionStorage.removeItem("place");
+  if (!place || !location.hash) return;
+  scrollTo(0, place.top);
+  focusOn(place.label);
+}
+
+document.addEventListener("submit", notePlace);
+addEventListener("pageshow", restorePlace);
 document.addEventListener("visibilitychange", listen);
 listen();

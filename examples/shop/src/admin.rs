@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `GET /admin` | the products and a form, or the login |
 //! | `GET /admin?edit=ID` | the same, with this product in the form |
+//! | `GET /admin?saved=ID` | the same, confirming that this product was saved |
 //! | `POST /admin/login`, `POST /admin` | logs in, or saves a product; then leads to the page again |
 
 use std::collections::BTreeSet;
@@ -24,6 +25,7 @@ use crate::cache::{Goods, Version};
 use crate::catalogue_admin::Saved;
 use crate::rules::delivery::NEUTRAL_PICTURE;
 use crate::rules::goods::{Item, Product, categories};
+use crate::rules::money::Cents;
 use crate::web::{Frame, Visitor, Web, call, explained, page_with, visit, with_cookies};
 
 const PICTURES: [&str; 9] = [
@@ -65,6 +67,9 @@ struct Typed {
 struct Chosen {
     /// The ID of the product that the form shows.
     edit: Option<String>,
+    /// The ID of the product that has just been saved.
+    #[serde(default)]
+    saved: String,
 }
 
 #[derive(Template)]
@@ -73,6 +78,8 @@ struct AdminPage {
     frame: Frame,
     is_staff: bool,
     problem: Option<String>,
+    /// The ID of the product that has just been saved, or empty.
+    saved: String,
     typed: Typed,
     categories: BTreeSet<String>,
     items: Vec<Item>,
@@ -99,7 +106,7 @@ async fn show(
     State(mut admin): State<Admin>,
     Extension(visitor): Extension<Visitor>,
     Query(version): Query<Version>,
-    Query(Chosen { edit }): Query<Chosen>,
+    Query(Chosen { edit, saved }): Query<Chosen>,
 ) -> Result<Response, Problem> {
     let mut typed = Typed::default();
     if visitor.is_staff() {
@@ -109,7 +116,7 @@ async fn show(
             typed = Typed::edit(item.ok_or_else(|| Problem::not_found("such product"))?.product);
         }
     }
-    admin.page(&visitor, typed, None)
+    admin.page(&visitor, typed, saved, None)
 }
 
 async fn log_in(
@@ -119,7 +126,7 @@ async fn log_in(
 ) -> Result<Response, Problem> {
     match admin.web.log_in(&login).await {
         Ok(cookies) => Ok(with_cookies(Redirect::to("/admin"), cookies)),
-        Err(problem) => admin.page(&visitor, Typed::default(), Some(problem)),
+        Err(problem) => admin.page(&visitor, Typed::default(), String::new(), Some(problem)),
     }
 }
 
@@ -130,30 +137,24 @@ async fn save(
 ) -> Result<Response, Problem> {
     if visitor.user.is_none() {
         let problem = Problem::new(StatusCode::UNAUTHORIZED, "nothing was saved: log in again first");
-        return admin.page(&visitor, typed, Some(problem));
+        return admin.page(&visitor, typed, String::new(), Some(problem));
     }
-    let call = Call {
-        token: visitor.token.as_deref(),
-        ..call("Changing products")
-    };
-    let delivery = typed.delivery();
-    let saved = admin.web.backend.post("/admin/products", &delivery, call);
-    match saved.await {
-        Ok(Saved { revision, .. }) => {
+    let is_from_list = !typed.expected_quantity.is_empty();
+    match admin.store(&visitor, &typed).await {
+        Ok(Saved { product_id, revision }) => {
             let version = Version {
                 products: revision,
                 stock: revision,
             };
-            Ok(Redirect::to(&format!("/admin?{}", version.query())).into_response())
+            let saved = serde_urlencoded::to_string([("saved", product_id)]).unwrap_or_default();
+            let fragment = if is_from_list { "#saved" } else { "" };
+            let back = format!("/admin?{}&{saved}{fragment}", version.query());
+            Ok(Redirect::to(&back).into_response())
         }
         Err(problem) => {
             // The form for new products sets the stock whatever was sold in the meantime. So a change to the list is not copied there.
-            let typed = if typed.expected_quantity.is_empty() {
-                typed
-            } else {
-                Typed::default()
-            };
-            admin.page(&visitor, typed, Some(problem))
+            let typed = if is_from_list { Typed::default() } else { typed };
+            admin.page(&visitor, typed, String::new(), Some(problem))
         }
     }
 }
@@ -189,34 +190,52 @@ impl Typed {
         PICTURES.into_iter().chain(own).map(label).collect()
     }
 
-    fn delivery(&self) -> Value {
+    fn delivery(&self) -> Result<Value, Problem> {
         let text = |text: &str| Some(text.trim().to_owned()).filter(|text| !text.is_empty());
         let removable = |typed: &str| text(typed).or_else(|| self.is_edit.then(String::new));
         // What is not a number stays text, so that the service rejects it and says what it expects.
         let number =
             |typed: &str| text(typed).map(|text| text.parse().map_or(Value::String(text), Value::Number));
-        json!({
+        let price = text(&self.price).as_deref().map(Cents::from_typed).transpose();
+        let price = price.map_err(|cause| Problem::invalid("price", cause))?;
+        Ok(json!({
             "name": self.name.trim(),
             "category": text(&self.category),
-            "price": number(&self.price),
+            "price": price,
             "picture": text(&self.picture),
             "description": removable(&self.description),
             "image_url": removable(&self.image_url),
             "quantity": number(&self.quantity),
             "expected_quantity": number(&self.expected_quantity),
             "expected_price": number(&self.expected_price),
-        })
+        }))
     }
 }
 
 impl Admin {
-    fn page(&self, visitor: &Visitor, typed: Typed, problem: Option<Problem>) -> Result<Response, Problem> {
+    async fn store(&self, visitor: &Visitor, typed: &Typed) -> Result<Saved, Problem> {
+        let call = Call {
+            token: visitor.token.as_deref(),
+            ..call("Changing products")
+        };
+        let delivery = typed.delivery()?;
+        self.web.backend.post("/admin/products", &delivery, call).await
+    }
+
+    fn page(
+        &self,
+        visitor: &Visitor,
+        typed: Typed,
+        saved: String,
+        problem: Option<Problem>,
+    ) -> Result<Response, Problem> {
         let is_staff = visitor.is_staff();
         let items = if is_staff { self.goods.items()? } else { Vec::new() };
         let admin = AdminPage {
             frame: self.web.frame(visitor, 0),
             is_staff,
             problem: problem.as_ref().map(explained),
+            saved,
             typed,
             categories: categories(&items),
             items,

@@ -24,6 +24,9 @@ const COOKIE_MAX_AGE_S: u32 = 30 * 24 * 3600;
 /// Only the images of products are loaded from elsewhere, nothing inline runs, and no other site can frame the pages.
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
                       img-src 'self' http: https:; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+/// The message for a request that none of the pages would send.
+pub(crate) const UNREADABLE: &str =
+    "the form or the address is not valid, and nothing has changed: go back and try again";
 
 const SVG: &str = "image/svg+xml";
 const FILES: [(&str, &str, &str); 12] = [
@@ -217,8 +220,7 @@ fn problem_of(response: &mut Response) -> Option<Problem> {
     let content_type = response.headers().get(CONTENT_TYPE);
     let is_plain = content_type.is_some_and(|it| it.as_bytes().starts_with(b"text/plain"));
     if is_plain || response.status() == StatusCode::METHOD_NOT_ALLOWED {
-        let message = "the form or the address is not valid, and nothing has changed: go back and try again";
-        return Some(Problem::new(response.status(), message));
+        return Some(Problem::new(response.status(), UNREADABLE));
     }
     response.extensions_mut().remove()
 }

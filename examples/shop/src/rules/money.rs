@@ -29,13 +29,56 @@ impl FromStr for Cents {
     /// Reads `19.99`, `19.9` or `19`.
     fn from_str(text: &str) -> Result<Cents, NotAnAmount> {
         let (whole, part) = text.split_once('.').unwrap_or((text, "0"));
-        let is_number =
-            |digits: &str| !digits.is_empty() && digits.bytes().all(|digit| digit.is_ascii_digit());
-        let cents = (is_number(whole) && is_number(part) && part.len() <= 2)
+        let cents = (is_digits(whole) && is_digits(part) && part.len() <= 2)
             .then(|| format!("{whole}{part:0<2}").parse().ok().map(Cents))
             .flatten();
         cents.filter(|cents| *cents <= MAX).ok_or(NotAnAmount)
     }
+}
+
+impl Cents {
+    /// Reads a price as people write it, such as `19,99`, `€19.99` or `1.299,00`. The error says why it is refused.
+    pub(crate) fn from_typed(text: &str) -> Result<Cents, String> {
+        let text = text.trim_matches(|c: char| c.is_whitespace() || c == '€');
+        if text.starts_with(['-', '−']) {
+            return Err("it cannot be negative".to_owned());
+        }
+        let malformed = || "expected euros with up to two decimals, such as 19.99 or 19,99".to_owned();
+        let (whole, mark, part) = match text.rfind(['.', ',']) {
+            Some(at) if text.len() - at <= 3 => (&text[..at], text[at..].chars().next(), &text[at + 1..]),
+            _ => (text, None, "0"),
+        };
+        let digits = ungrouped(whole, mark)
+            .filter(|_| is_digits(part))
+            .ok_or_else(malformed)?;
+        if mark.is_none() && whole.matches(['.', ',']).count() == 1 {
+            return Err(format!(
+                "{text} is ambiguous: write {digits} for thousands, or use at most two decimals"
+            ));
+        }
+        format!("{digits}.{part}")
+            .parse::<Cents>()
+            .map_err(|_| format!("it can be up to €{MAX}"))
+    }
+}
+
+fn is_digits(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|digit| digit.is_ascii_digit())
+}
+
+/// The digits of a whole number, which may be in groups of three. The decimal mark cannot also separate groups.
+fn ungrouped(whole: &str, mark: Option<char>) -> Option<String> {
+    let Some(separator) = whole.chars().find(|c| !c.is_ascii_digit()) else {
+        return is_digits(whole).then(|| whole.to_owned());
+    };
+    let is_separator = (separator.is_whitespace() || ".,".contains(separator)) && mark != Some(separator);
+    let (first, rest) = whole.split_once(separator)?;
+    let is_grouped = (1..=3).contains(&first.len())
+        && !first.starts_with('0')
+        && rest
+            .split(separator)
+            .all(|group| group.len() == 3 && is_digits(group));
+    (is_separator && is_grouped).then(|| whole.replace(separator, ""))
 }
 
 impl Serialize for Cents {
@@ -93,6 +136,39 @@ mod tests {
         }
     }
 
+    #[test]
+    fn typed_prices_are_read_unless_they_are_ambiguous() {
+        for (text, expected) in [
+            ("19,99", 1999),
+            ("19.99", 1999),
+            ("19,9", 1990),
+            ("0", 0),
+            (" €19 ", 1900),
+            ("1.299,00 €", 129_900),
+            ("1,299.50", 129_950),
+            ("1\u{202f}299", 129_900),
+            ("1,000,000", 100_000_000),
+        ] {
+            assert_eq!(Cents::from_typed(text), Ok(Cents(expected)), "{text}");
+        }
+        for (text, cause) in [
+            ("1,299", "ambiguous"),
+            ("1.000", "ambiguous"),
+            ("-1", "negative"),
+            ("1000000,01", "up to €1000000.00"),
+            ("0,999", "two decimals"),
+            ("19,9999", "two decimals"),
+            ("1,299,00", "two decimals"),
+            ("19 99", "two decimals"),
+            ("19,é", "two decimals"),
+            ("$19", "euros"),
+            ("€", "euros"),
+        ] {
+            let refusal = Cents::from_typed(text).unwrap_err();
+            assert!(refusal.contains(cause), "{text}: {refusal}");
+        }
+    }
+
     proptest::proptest! {
         #[test]
         fn json_and_text_are_exact(cents in 0..=MAX.0) {
@@ -100,6 +176,7 @@ mod tests {
             let json = serde_json::to_string(&amount).unwrap();
             proptest::prop_assert_eq!(serde_json::from_str::<Cents>(&json).unwrap(), amount);
             proptest::prop_assert_eq!(amount.to_string().parse::<Cents>().unwrap(), amount);
+            proptest::prop_assert_eq!(Cents::from_typed(&amount.to_string().replace('.', ",")), Ok(amount));
         }
     }
 }

@@ -1,10 +1,11 @@
 //! The cart, kept in a cookie. So it survives the loss of any service, and visitors need no account to fill it.
 
 use example_service::{Problem, new_id};
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderValue, StatusCode};
 
+use crate::rules::money::Cents;
 use crate::rules::order::{LINES_MAX, PIECES_MAX, Wish};
-use crate::web::{cookie, set_cookie};
+use crate::web::{UNREADABLE, cookie, set_cookie};
 
 const NAME: &str = "cart";
 /// Browsers drop cookies of more than 4096 bytes.
@@ -71,11 +72,13 @@ impl Cart {
 
     /// Adds a piece of a product.
     pub(crate) fn add(&mut self, product_id: &str) -> Result<(), Problem> {
+        self.set(product_id, self.quantity(product_id).saturating_add(1))
+    }
+
+    /// Pieces of a product in the cart.
+    pub(crate) fn quantity(&self, product_id: &str) -> u32 {
         let known = self.wishes.iter().find(|wish| wish.product_id == product_id);
-        self.set(
-            product_id,
-            known.map_or(0, |wish| wish.quantity).saturating_add(1),
-        )
+        known.map_or(0, |wish| wish.quantity)
     }
 
     /// The cookie that stores the cart, or deletes it if it is empty.
@@ -90,6 +93,55 @@ impl Cart {
             _ => String::new(),
         }
     }
+}
+
+/// The form on the page of the cart. All its buttons send all lines, so that no typed quantity is lost.
+#[derive(Debug)]
+pub(super) struct CartForm(pub(super) Vec<(String, String)>);
+
+impl CartForm {
+    /// The quantity of each line. It is 0 for a line whose Remove button was pressed.
+    pub(super) fn wishes(&self) -> Result<Vec<Wish>, Problem> {
+        let (ids, quantities) = (self.values("product_id"), self.values("quantity"));
+        if ids.len() != quantities.len() {
+            return Err(unreadable());
+        }
+        let removed = self.values("remove");
+        let mut wishes = Vec::new();
+        for (id, typed) in ids.into_iter().zip(quantities) {
+            let typed = if removed.contains(&id) { "0" } else { typed };
+            let Ok(quantity) = typed.parse::<u32>() else {
+                let message = "enter a number of pieces, or 0 to remove the product";
+                return Err(Problem::invalid("quantity", message));
+            };
+            wishes.push(Wish {
+                product_id: id.to_owned(),
+                quantity,
+            });
+        }
+        Ok(wishes)
+    }
+
+    /// The total that the page has shown.
+    pub(super) fn total_price(&self) -> Result<Cents, Problem> {
+        let values = self.values("total_price");
+        let [total] = values.as_slice() else {
+            return Err(unreadable());
+        };
+        total.parse::<Cents>().map_err(|advice| {
+            Problem::invalid("total_price", format!("the total price is not valid: {advice}"))
+        })
+    }
+
+    fn values(&self, name: &str) -> Vec<&str> {
+        let fields = self.0.iter().filter(|(known, _)| known == name);
+        fields.map(|(_, value)| value.as_str()).collect()
+    }
+}
+
+/// The problem with a form that lacks a field.
+pub(super) fn unreadable() -> Problem {
+    Problem::new(StatusCode::UNPROCESSABLE_ENTITY, UNREADABLE)
 }
 
 #[cfg(test)]
@@ -110,6 +162,31 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert("cookie", format!("a=b; {pair}").parse().unwrap());
         assert_eq!(Cart::of(&headers), cart);
+    }
+
+    #[test]
+    fn a_form_has_a_quantity_for_each_line() {
+        let quantities = |form: &str| {
+            let wishes = CartForm(serde_urlencoded::from_str(form).unwrap())
+                .wishes()
+                .ok()?;
+            Some(wishes.iter().map(|wish| wish.quantity).collect::<Vec<u32>>())
+        };
+        for (form, expected) in [
+            ("quantity=3&product_id=hat", Some(vec![3])),
+            (
+                "product_id=hat&quantity=3&product_id=cap&quantity=2",
+                Some(vec![3, 2]),
+            ),
+            (
+                "product_id=hat&quantity=&remove=hat&product_id=cap&quantity=2",
+                Some(vec![0, 2]),
+            ),
+            ("product_id=hat&quantity=", None),
+            ("product_id=hat&product_id=cap&quantity=2", None),
+        ] {
+            assert_eq!(quantities(form), expected, "{form}");
+        }
     }
 
     #[test]

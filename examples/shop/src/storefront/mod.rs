@@ -36,10 +36,11 @@ use crate::cache::{Goods, Version};
 use crate::orders::{KEY_FIELD, OrderView, Placed};
 use crate::rules::goods::{Filter, Item, categories};
 use crate::rules::money::Cents;
+use crate::rules::order::Wish;
 use crate::web::{
     Frame, Visitor, Web, call, explained, files, page, page_with, sentence, visit, with_cookies,
 };
-use cart::Cart;
+use cart::{Cart, CartForm, unreadable};
 
 /// Changes that come faster are one event.
 const EVENT_PAUSE: Duration = Duration::from_millis(200);
@@ -64,7 +65,7 @@ pub(crate) async fn run(mut service: Service, args: backend::Args) -> anyhow::Re
         .route("/", get(home))
         // Pages that answer a form can be loaded again.
         .route("/cart", get(show_cart).post(add_to_cart))
-        .route("/cart/quantity", get(show_cart).post(set_quantity))
+        .route("/cart/quantity", get(show_cart).post(set_quantities))
         .route("/checkout", get(show_cart).post(check_out))
         .route("/account", get(show_account))
         .route("/account/login", get(show_account).post(log_in))
@@ -126,7 +127,8 @@ struct HomePage {
     frame: Frame,
     filter: Filter,
     categories: BTreeSet<String>,
-    items: Vec<Item>,
+    /// Each item, with its pieces in the cart.
+    items: Vec<(Item, u32)>,
 }
 
 async fn home(
@@ -141,7 +143,12 @@ async fn home(
     }
     let items = guest.goods.items()?;
     let categories = categories(&items);
-    let items = filter.select(items)?;
+    let cart = guest.cart();
+    let with_pieces = |item: Item| {
+        let pieces = cart.quantity(&item.product_id);
+        (item, pieces)
+    };
+    let items = filter.select(items)?.into_iter().map(with_pieces).collect();
     let home = HomePage {
         frame: guest.frame(),
         filter,
@@ -182,9 +189,9 @@ struct Addition {
 }
 
 #[derive(Debug, Deserialize)]
-struct Quantity {
-    product_id: String,
-    quantity: String,
+struct CartQuery {
+    /// What has just happened to the cart.
+    after: Option<String>,
 }
 
 #[derive(Template)]
@@ -193,6 +200,7 @@ struct CartPage {
     frame: Frame,
     lines: Vec<CartLine>,
     total: Cents,
+    notice: Option<&'static str>,
     problem: Option<String>,
 }
 
@@ -207,22 +215,33 @@ async fn add_to_cart(guest: Guest, Form(addition): Form<Addition>) -> Result<Res
     let mut cart = guest.cart();
     cart.add(&addition.product_id)?;
     let filter: Filter = serde_urlencoded::from_str(&addition.from).unwrap_or_default();
-    let back = Redirect::to(&format!("/?{}", filter.query()));
-    Ok(with_cookies(back, cart.cookie()))
+    // The fragment keeps the visitor's place. It is encoded, because IDs can have letters of any script.
+    let id = serde_urlencoded::to_string([("", addition.product_id.as_str())]).unwrap_or_default();
+    let back = format!("/?{}#product-{}", filter.query(), id.trim_start_matches('='));
+    Ok(with_cookies(Redirect::to(&back), cart.cookie()))
 }
 
-async fn set_quantity(guest: Guest, Form(change): Form<Quantity>) -> Result<Response, Problem> {
-    guest.check_product(&change.product_id)?;
-    let not_a_number =
-        |_| Problem::invalid("quantity", "enter a number of pieces, or 0 to remove the product");
-    let quantity = change.quantity.parse().map_err(not_a_number)?;
-    let mut cart = guest.cart();
-    cart.set(&change.product_id, quantity)?;
-    Ok(with_cookies(Redirect::to("/cart"), cart.cookie()))
+async fn set_quantities(
+    guest: Guest,
+    Form(fields): Form<Vec<(String, String)>>,
+) -> Result<Response, Problem> {
+    let wishes = CartForm(fields).wishes()?;
+    if wishes.is_empty() {
+        return Err(unreadable());
+    }
+    let cart = guest.cart_with(&wishes)?;
+    Ok(with_cookies(Redirect::to("/cart?after=update"), cart.cookie()))
 }
 
-async fn show_cart(guest: Guest) -> Result<Response, Problem> {
-    guest.cart_page(None)
+async fn show_cart(guest: Guest, Query(query): Query<CartQuery>) -> Result<Response, Problem> {
+    let notice = match query.after.as_deref() {
+        Some("update") => Some("Your cart has been updated."),
+        Some("checkout") => Some(
+            "Your cart has been updated, and nothing has been bought yet. Check the new total, then press Buy now.",
+        ),
+        _ => None,
+    };
+    guest.cart_page(notice, None)
 }
 
 impl Guest {
@@ -231,7 +250,19 @@ impl Guest {
         self.goods.item(id)?.map(drop).ok_or_else(unknown)
     }
 
-    fn cart_page(&self, problem: Option<Problem>) -> Result<Response, Problem> {
+    /// The cart with these quantities. Its other lines stay as they are.
+    fn cart_with(&self, wishes: &[Wish]) -> Result<Cart, Problem> {
+        let mut cart = self.cart();
+        for wish in wishes {
+            if wish.quantity > 0 {
+                self.check_product(&wish.product_id)?;
+            }
+            cart.set(&wish.product_id, wish.quantity)?;
+        }
+        Ok(cart)
+    }
+
+    fn cart_page(&self, notice: Option<&'static str>, problem: Option<Problem>) -> Result<Response, Problem> {
         let mut lines = Vec::new();
         for wish in self.cart().wishes {
             if let Some(item) = self.goods.item(&wish.product_id)? {
@@ -246,6 +277,7 @@ impl Guest {
             frame: self.frame(),
             total: Cents(lines.iter().map(|line| line.sum.0).sum()),
             lines,
+            notice,
             problem: problem.as_ref().map(|problem| sentence(&problem.message)),
         };
         Ok(page_with(problem.as_ref(), &cart_page))
@@ -253,12 +285,6 @@ impl Guest {
 }
 
 // Orders
-
-#[derive(Debug, Deserialize)]
-struct Checkout {
-    /// The price that the page has shown.
-    total_price: String,
-}
 
 #[derive(Template)]
 #[template(path = "orders.html")]
@@ -283,18 +309,33 @@ fn ordering<'a>(visitor: &'a Visitor, idempotency_key: Option<&'a str>) -> Call<
     }
 }
 
-async fn check_out(guest: Guest, Form(checkout): Form<Checkout>) -> Result<Response, Problem> {
-    let Some(user) = &guest.visitor.user else {
-        return Ok(Redirect::to("/account?next=cart").into_response());
-    };
-    let mut cart = guest.cart();
-    if cart.wishes.is_empty() {
+async fn check_out(guest: Guest, Form(fields): Form<Vec<(String, String)>>) -> Result<Response, Problem> {
+    let form = CartForm(fields);
+    let total_price = form.total_price()?;
+    let stored = guest.cart();
+    if stored.wishes.is_empty() {
         // This was sent from an old page, and the cart has been bought or emptied since.
-        return Ok(Redirect::to("/my-orders").into_response());
+        let is_known = guest.visitor.user.is_some();
+        let next = if is_known {
+            "/my-orders"
+        } else {
+            "/account?next=cart"
+        };
+        return Ok(Redirect::to(next).into_response());
     }
-    let not_a_price =
-        |advice| Problem::invalid("total_price", format!("the total price is not valid: {advice}"));
-    let total_price: Cents = checkout.total_price.parse().map_err(not_a_price)?;
+    let mut cart = guest.cart_with(&form.wishes()?)?;
+    let Some(user) = &guest.visitor.user else {
+        return Ok(with_cookies(Redirect::to("/account?next=cart"), cart.cookie()));
+    };
+    if cart.wishes != stored.wishes {
+        // Nobody pays a total that no page has shown.
+        let next = if cart.wishes.is_empty() {
+            "/cart?after=update"
+        } else {
+            "/cart?after=checkout"
+        };
+        return Ok(with_cookies(Redirect::to(next), cart.cookie()));
+    }
     let order = serde_json::json!({
         "user_id": user.id,
         "products": cart.wishes,
@@ -312,10 +353,10 @@ async fn check_out(guest: Guest, Form(checkout): Form<Checkout>) -> Result<Respo
             let message = "you have already bought an earlier version of this cart: check your orders. \
                            To buy this as well, press the button again";
             cart.order_id = new_id();
-            let page = guest.cart_page(Some(Problem::new(problem.status, message)))?;
+            let page = guest.cart_page(None, Some(Problem::new(problem.status, message)))?;
             Ok(with_cookies(page, cart.cookie()))
         }
-        Err(problem) => guest.cart_page(Some(problem)),
+        Err(problem) => guest.cart_page(None, Some(problem)),
     }
 }
 

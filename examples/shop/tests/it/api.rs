@@ -275,6 +275,14 @@ async fn bad_forms_change_nothing(shop: &Shop, ada: &Customer) {
         ("/checkout", "total_price=", 422, "price is not valid"),
         ("/checkout", "total_price=1", 409, "price has changed"),
         ("/checkout", "", 422, unreadable),
+        ("/checkout", "total_price=29.90&quantity=3", 422, unreadable),
+        (
+            "/checkout",
+            "total_price=29.90&product_id=straw-hat&quantity=",
+            422,
+            pieces,
+        ),
+        ("/cart/quantity", "", 422, unreadable),
         ("/cart", "product_id=yacht", 422, "We do not sell"),
         ("/cart", "", 422, unreadable),
         (
@@ -306,6 +314,7 @@ async fn bad_forms_change_nothing(shop: &Shop, ada: &Customer) {
     rejects(&nobody, "/account/register", "username=<b>", 422, "Username: ").await;
     for (fields, part) in [
         ("price=abc&quantity=1", "Price: "),
+        ("price=1.000&quantity=1", "Price: 1.000 is ambiguous"),
         ("price=1&quantity=-1", "Quantity: "),
         ("price=1&quantity=1&expected_price=abc", "Expected price: "),
         ("price=1&quantity=1&expected_quantity=abc", "Expected quantity: "),

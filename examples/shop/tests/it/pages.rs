@@ -1,6 +1,7 @@
 //! The pages of the shop, in a real browser.
 
 use quorate_browser::{Browser, ENTER};
+use serde_json::json;
 
 use crate::shop::{Shop, eventually};
 
@@ -35,13 +36,13 @@ async fn people_can_buy() {
     let cap = [
         ("name", "Night cap"),
         ("category", "Accessories"),
-        ("price", "12.50"),
+        ("price", "12,50"),
         ("quantity", "7"),
     ];
     staff.sees("Add or update").await;
     staff.run(NOTE_SUBMISSION).await;
     staff.fill("Add or update", &cap).await;
-    staff.sees("Night cap").await;
+    staff.sees("“Night cap” has been saved").await;
     visitor.sees("Night cap").await;
     let sent = staff.run("return Number(sessionStorage.sentAt)").await;
     let appeared = visitor.run("return window.appearedAt").await;
@@ -73,6 +74,84 @@ async fn people_can_buy() {
     visitor.sees("It is on its way to you").await;
 
     with_a_phone_without_scripts(&shop).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forms_keep_what_was_typed_and_the_place_on_the_page() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let shop = Shop::start(&["--monolith"]).await;
+    shop.customer("ada").await;
+    let browser = Browser::open(1200, true).await;
+    browser.go(&shop.url).await;
+    adding_keeps_the_place(&browser).await;
+    browser.press("Add Canvas shoes to the cart").await;
+    browser.press("Cart 2").await;
+
+    // Each button sends the quantity that was typed. The first line is the product that stays.
+    type_quantity(&browser, "4").await;
+    browser.press("Remove Canvas shoes").await;
+    browser.finds("//*[@class='badge'][.='4']").await;
+    type_quantity(&browser, &format!("5{ENTER}")).await;
+    browser.finds("//*[@class='badge'][.='5']").await;
+    type_quantity(&browser, "2").await;
+    browser.press("Log in and buy").await;
+    browser
+        .fill("Log in", &[("username", "ada"), ("password", "correct horse")])
+        .await;
+    browser.sees("Your cart").await;
+    browser.finds("//*[@class='badge'][.='2']").await;
+    type_quantity(&browser, "3").await;
+    browser.press("Buy now").await;
+    browser.sees("nothing has been bought yet").await;
+    browser.press("Buy now").await;
+    browser.sees("3 × ").await;
+
+    saving_is_confirmed_in_the_list(&browser, &shop).await;
+}
+
+async fn adding_keeps_the_place(browser: &Browser) {
+    let note = "addEventListener('submit', () => sessionStorage.before = scrollY)";
+    browser.run(note).await;
+    browser
+        .act("//ul[@class='goods']/li[last()]//button", "click", json!({}))
+        .await;
+    browser.sees("1 in cart").await;
+    let is_kept = "const before = Number(sessionStorage.before); \
+                   return before > 0 && Math.abs(scrollY - before) < 2 \
+                       && document.activeElement.matches('.goods li:last-child button')";
+    eventually("the page keeps its place", async || {
+        browser.run(is_kept).await == true
+    })
+    .await;
+}
+
+async fn type_quantity(browser: &Browser, text: &str) {
+    let field = "//input[@name='quantity']";
+    browser.act(field, "clear", json!({})).await;
+    browser.act(field, "value", json!({ "text": text })).await;
+}
+
+async fn saving_is_confirmed_in_the_list(browser: &Browser, shop: &Shop) {
+    browser.go(&format!("{}/account", shop.url)).await;
+    browser.press("Log out").await;
+    browser.sees("Log in or register").await;
+    browser.go(&format!("{}/admin", shop.url)).await;
+    let password = shop.password("staff");
+    browser
+        .fill("Staff login", &[("username", "staff"), ("password", &password)])
+        .await;
+    let row = "//li[.//input[@value='Straw hat']]";
+    let price = format!("{row}//input[@name='price']");
+    browser.act(&price, "clear", json!({})).await;
+    browser
+        .act(&price, "value", json!({ "text": format!("19,99{ENTER}") }))
+        .await;
+    browser.finds(&format!("{row}//*[@id='saved']")).await;
+    assert_eq!(browser.run("return location.hash").await, "#saved");
+    shop.until("/products/straw-hat", None, |hat| hat["price"] == 19.99)
+        .await;
 }
 
 /// The description stays text, and an image from another server passes the content security policy.
@@ -137,7 +216,7 @@ async fn with_a_phone_without_scripts(shop: &Shop) {
     phone.tab_to("Add Straw hat to the cart").await;
     phone.type_keys(ENTER).await;
     phone.sees("Cart 1").await;
-    phone.tab_to("Cart 1").await;
+    phone.tab_to("1 in cart: Straw hat").await;
     phone.type_keys(ENTER).await;
     phone.sees("Your cart").await;
     phone.tab_to("Buy now").await;
