@@ -1,7 +1,7 @@
 // What the page knows, and what people can do on it.
 
 import { lookUp, names, noted, Problem, send } from "./api.js";
-import { draw, dueDate, find, isolated, OVERDUE_MAX, tell, titleOf } from "./view.js";
+import { counted, draw, dueDate, find, isolated, OVERDUE_MAX, tell, titleOf } from "./view.js";
 
 /** Interval at which the page loads what others have changed. */
 const REFRESH_MS = 4000;
@@ -9,6 +9,8 @@ const REFRESH_MS = 4000;
 const TYPING_MS = 150;
 /** Number of books that are shown at a time. */
 const SHOWN = 60;
+/** The longest title or author that the service accepts. */
+const CHARS_MAX = 200;
 
 const search = find("#search").elements.q;
 const address = new URLSearchParams(location.search);
@@ -135,6 +137,28 @@ onPress(find(".books"), (id) => {
 
 // --- Forms -----------------------------------------------------------------------------------------------------------
 
+/** What is to be added is already listed. The form then offers to add it anyway. */
+class Duplicate extends Problem {}
+
+/** A text without the differences that the search ignores: case, accents and punctuation. */
+const folded = (text) =>
+  text.normalize("NFKD").replace(/\p{M}/gu, "").toUpperCase().replace(/[\s.,:;!?()'‘’"“”„«»‐–—-]+/g, " ").trim();
+
+async function checkBookIsNew(title, author) {
+  // The search would be refused, and would hide which field is too long.
+  if ([title, author].some((text) => [...text].length > CHARS_MAX)) return;
+  const found = await get(`/books?${new URLSearchParams({ q: `${title} ${author}` })}`);
+  const same = found.filter((book) => folded(book.title) === folded(title) && folded(book.author) === folded(author));
+  if (!same.length) return;
+  const copies = counted(same.reduce((sum, book) => sum + book.copies, 0), "copy", "copies");
+  throw new Duplicate(`The library already has ${copies} of “${isolated(same[0].title)}” by ${isolated(same[0].author)}.`);
+}
+
+async function checkUserIsNew(name) {
+  const same = (await get("/users")).find((user) => folded(user.name) === folded(name));
+  if (same) throw new Duplicate(`There is already a user named ${isolated(same.name)}.`);
+}
+
 /** Shows a problem in a form, with the focus on the field that it is about. What was typed stays. */
 function complain(form, problem) {
   const notice = form.querySelector(".notice");
@@ -145,6 +169,9 @@ function complain(form, problem) {
   }
   notice.hidden = !problem;
   notice.textContent = field ? `${field.labels[0].textContent.trim()}: ${problem.message}` : (problem?.message ?? "");
+  form.querySelector(".anyway").hidden = !(problem instanceof Duplicate);
+  // After another problem, such as a lost response, the next attempt must check again.
+  form.elements.anyway.checked = false;
   field?.focus();
 }
 
@@ -156,6 +183,10 @@ function offer(button, dialog, save) {
     dialog.showModal();
   };
   form.querySelector("button.quiet").onclick = () => dialog.close();
+  form.oninput = ({ target }) => {
+    // The consent was for the previous text.
+    if (target.type === "text") form.elements.anyway.checked = false;
+  };
   form.onsubmit = async (event) => {
     event.preventDefault();
     if (form.ariaBusy) return;
@@ -173,14 +204,16 @@ function offer(button, dialog, save) {
   };
 }
 
-offer(find("#add-book"), find("#new-book"), async ({ title, author, copies }) => {
+offer(find("#add-book"), find("#new-book"), async ({ title, author, copies, anyway }) => {
+  if (!anyway) await checkBookIsNew(title, author);
   await send("POST", "/books", { title, author, copies: Number(copies) });
   // In a long list, or during another search, the new book would not be seen.
   searchFor(state.books?.length >= SHOWN || search.value ? title : "");
   return `“${isolated(title)}” has been added.`;
 });
 
-offer(find("#add-user"), find("#new-user"), async ({ name }) => {
+offer(find("#add-user"), find("#new-user"), async ({ name, anyway }) => {
+  if (!anyway) await checkUserIsNew(name);
   const [added] = noted("users", [await send("POST", "/users", { name })]);
   choose(added.user_id);
   refresh();

@@ -10,7 +10,7 @@ const DAY_MS = 86_400_000;
 
 export const find = (selector) => document.querySelector(selector);
 const copyOf = (template) => find(template).content.firstElementChild.cloneNode(true);
-const counted = (count, one, many = `${one}s`) => `${count.toLocaleString("en")} ${count === 1 ? one : many}`;
+export const counted = (count, one, many = `${one}s`) => `${count.toLocaleString("en")} ${count === 1 ? one : many}`;
 
 /** A user's text within a sentence, whose order it cannot change even if it is written from right to left. */
 export const isolated = (text) => `\u2068${text}\u2069`;

@@ -112,6 +112,30 @@ async fn searches(browser: &Browser) {
     shows(browser, "count", "2 books").await;
 }
 
+async fn asks_before_adding_a_duplicate(browser: &Browser) {
+    browser.press("Add a book").await;
+    browser
+        .fill(
+            "New book",
+            &[("title", "VILLETTE"), ("author", "charlotte  bronte")],
+        )
+        .await;
+    shows(browser, "new-book-problem", "The library already has 1 copy").await;
+    shows(browser, "count", "2 books").await;
+    browser
+        .act("//*[@id='new-book']//*[@name='anyway']", "click", json!({}))
+        .await;
+    browser.press("Add the book").await;
+    shows(browser, "count", "3 books").await;
+
+    browser.press("Add a user").await;
+    browser.fill("New user", &[("name", "ada")]).await;
+    shows(browser, "new-user-problem", "There is already a user named").await;
+    browser
+        .act("//*[@id='new-user']//button[.='Cancel']", "click", json!({}))
+        .await;
+}
+
 /// The page never calls an unknown outcome a failure, names a service that is missing, and recovers.
 async fn survives_failures(library: &Library, browser: &Browser) {
     browser.run(LOSE_RESPONSE).await;
@@ -140,5 +164,6 @@ async fn people_can_borrow_books() {
     knows_what_is_overdue(&library, &browser).await;
     shows_any_text(&library, &browser).await;
     searches(&browser).await;
+    asks_before_adding_a_duplicate(&browser).await;
     survives_failures(&library, &browser).await;
 }
