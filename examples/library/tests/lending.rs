@@ -370,7 +370,7 @@ async fn the_steps_of_the_readme_work() {
     let binaries = quorate.parent().unwrap();
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     fs::create_dir(dir.path().join("target")).unwrap();
-    symlink(binaries, dir.path().join("target/release")).unwrap();
+    symlink(binaries, dir.path().join("target/debug")).unwrap();
     symlink(examples, dir.path().join("examples")).unwrap();
     let folder = dir.path().display();
     // With -m, programs in the background keep their standard input, and so notice the end of the test.
