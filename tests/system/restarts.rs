@@ -222,3 +222,76 @@ async fn a_single_restored_member_grows() {
     hosts.until_listed(1, &hosts.members(2)).await;
     assert_eq!(hosts.ask(1, "get greeting --print-value-only").await, "hello\n");
 }
+
+impl Hosts {
+    /// What `status` reports through a node, or null. Its exit code depends on the findings.
+    fn status(&self, i: u16) -> Value {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        command.args(["status", "-w", "json", "--endpoints", &self.client(i)]);
+        serde_json::from_slice(&command.output().unwrap().stdout).unwrap_or_default()
+    }
+}
+
+/// One text field of each item in a list, sorted.
+fn sorted<'a>(list: &'a Value, field: &str) -> Vec<&'a str> {
+    let items = list.as_array().into_iter().flatten();
+    let mut texts: Vec<&str> = items.filter_map(|item| item[field].as_str()).collect();
+    texts.sort_unstable();
+    texts
+}
+
+/// As after `docker compose up --scale kv-node=5`, `docker compose kill` and `docker compose up`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn killed_replicas_on_a_shared_volume_keep_their_members() {
+    let hosts = Hosts::new(5);
+    let join = [0, 1, 2, 3, 4].map(|i| hosts.peer(i)).join(",");
+    let mut replicas = Vec::new();
+    for i in [3, 4, 2, 0, 1] {
+        let flags = format!(
+            "--name replica{} --data-dir volume --shared-data-dir --join {join} --bootstrap-expect 3 \
+             --leave-on-terminate --min-voters 3",
+            i + 1
+        );
+        let mut replica = hosts.start(i, &flags);
+        replica.until_ok(&format!("{}/livez", hosts.client(i))).await;
+        replicas.push(replica);
+    }
+    eventually("five voters", WITHIN, || async {
+        let report = hosts.status(0);
+        (report["voters"] == 5).then_some(()).ok_or(report.to_string())
+    })
+    .await;
+
+    for replica in &mut replicas {
+        replica.kill();
+    }
+    for (i, index) in [(0, 3), (1, 4), (2, 2)] {
+        replicas[index].start_again();
+        replicas[index]
+            .until_ok(&format!("{}/livez", hosts.client(i)))
+            .await;
+    }
+    // A node serves clients only after it has announced its name.
+    for i in 0..3 {
+        hosts.ask(i, "get greeting").await;
+    }
+    let report = eventually("a finding about the other two", WITHIN, || async {
+        let report = hosts.status(0);
+        let codes = sorted(&report["problems"], "code");
+        let is_found = codes.contains(&"member-down") || codes.contains(&"member-lost-data");
+        if is_found {
+            Ok(report)
+        } else {
+            Err(report.to_string())
+        }
+    })
+    .await;
+    assert!(
+        !sorted(&report["problems"], "code").contains(&"member-lost-data"),
+        "{report}"
+    );
+    assert_eq!(
+        sorted(&report["members"], "name"),
+        ["replica1", "replica2", "replica3", "replica4", "replica5"]
+    );
+}

@@ -1,10 +1,17 @@
 //! A data directory shared by several nodes, such as the common volume of container replicas. Each node locks a
 //! subdirectory.
 //!
-//! Replicas have no identity that survives them, so any replica can continue as any member. Subdirectories of members
-//! are taken first, so that no member stays down while there is a machine for it.
+//! A recreated replica has a new name, so any replica can continue as any member. Subdirectories of members are taken
+//! first, so that no member stays down while there is a machine for it.
+//!
+//! A restarted replica keeps its name, and returns to the member with that name. As another member, it would have the name and
+//! the address of one that is down, which is how a node looks that has lost its data.
+//!
+//! A member that was removed while it was down does not know that, and only a leader can tell it. Its subdirectory comes after
+//! those of the other members, because they may be needed to elect that leader.
 
 use std::{
+    cmp::Reverse,
     collections::BTreeSet,
     fs::{self, File},
     io,
@@ -13,17 +20,31 @@ use std::{
 
 use kv_backup::RESTORE_FILE;
 
-use super::identity::{DataDir, DirError};
+use super::identity::{DataDir, DirError, Identity};
 
 /// Prefix of the subdirectories' names, which is followed by a number.
 const PREFIX: &str = "node-";
 
-/// Locks the first free subdirectory, preferring those of members, or creates one. Subdirectories of removed
-/// members are emptied.
+/// A subdirectory that no other node uses, and that this one has locked.
+struct Free {
+    path: PathBuf,
+    dir: DataDir,
+    identity: Option<Identity>,
+}
+
+impl Free {
+    /// The identity, unless the member knows that it was removed.
+    fn member(&self) -> Option<&Identity> {
+        self.identity.as_ref().filter(|identity| !identity.removed)
+    }
+}
+
+/// Locks a subdirectory for the node with this name and these peer URLs, or creates one. If no member's is free, those of
+/// removed members are emptied.
 ///
 /// # Errors
 /// See [`DirError`].
-pub(crate) fn take(shared: &Path) -> Result<(PathBuf, DataDir), DirError> {
+pub(crate) fn take(shared: &Path, name: &str, peer_urls: &[String]) -> Result<(PathBuf, DataDir), DirError> {
     let failed = |source| DirError::Io {
         path: shared.to_owned(),
         source,
@@ -45,38 +66,74 @@ pub(crate) fn take(shared: &Path) -> Result<(PathBuf, DataDir), DirError> {
         return Err(DirError::RestoredNotShared(shared.to_owned()));
     }
     let numbers = numbers(shared).map_err(failed)?;
-    let mut vacant = None;
-    for number in &numbers {
-        let path = shared.join(format!("{PREFIX}{number}"));
-        let dir = match DataDir::open(&path) {
-            Err(DirError::InUse(_)) => continue,
-            opened => opened?,
-        };
-        let loaded = dir.load().and_then(|identity| {
-            dir.check_owner(identity.as_ref().map(|identity| identity.node_id))?;
-            Ok(identity)
-        });
-        match loaded {
-            Ok(Some(identity)) if !identity.removed => return Ok((path, dir)),
-            Ok(Some(_)) => {
-                tracing::info!(path = %path.display(), "emptying the directory of a member that was removed");
-                dir.clear()?;
-            }
-            Ok(None) => {}
-            Err(error) => {
-                tracing::warn!(%error, "skipping a data directory");
-                continue;
-            }
-        }
-        vacant.get_or_insert((path, dir));
+    let mut free = lock_free(shared, &numbers)?;
+    if let Some(index) = best_member(&free, name, peer_urls) {
+        let Free { path, dir, .. } = free.swap_remove(index);
+        return Ok((path, dir));
     }
-    if let Some(vacant) = vacant {
-        return Ok(vacant);
+    for removed in free.iter().filter(|it| it.identity.is_some()) {
+        tracing::info!(path = %removed.path.display(), "emptying the directory of a member that was removed");
+        removed.dir.clear()?;
+    }
+    if let Some(Free { path, dir, .. }) = free.into_iter().next() {
+        return Ok((path, dir));
     }
     let number = (1..).find(|number| !numbers.contains(number)).unwrap_or_default();
     let path = shared.join(format!("{PREFIX}{number}"));
     let dir = DataDir::open(&path)?;
     Ok((path, dir))
+}
+
+/// Locks all subdirectories that are neither in use nor damaged.
+fn lock_free(shared: &Path, numbers: &BTreeSet<u32>) -> Result<Vec<Free>, DirError> {
+    let mut free: Vec<Free> = Vec::new();
+    for number in numbers {
+        let path = shared.join(format!("{PREFIX}{number}"));
+        let opened = match DataDir::open(&path) {
+            Err(DirError::InUse(_)) => continue,
+            // The node must not start without data beside a directory that may have some.
+            Err(error) if free.iter().all(|it| it.member().is_none()) => return Err(error),
+            opened => opened,
+        };
+        let loaded = opened.and_then(|dir| {
+            let identity = dir.load()?;
+            dir.check_owner(identity.as_ref().map(|identity| identity.node_id))?;
+            Ok(Free { path, dir, identity })
+        });
+        match loaded {
+            Ok(found) => free.push(found),
+            Err(error) => tracing::warn!(%error, "skipping a data directory"),
+        }
+    }
+    Ok(free)
+}
+
+/// The index of the member as which a node continues. Among equally suitable ones, it is the first.
+fn best_member(free: &[Free], name: &str, peer_urls: &[String]) -> Option<usize> {
+    let members = || {
+        let indexed = free.iter().enumerate();
+        indexed.filter_map(|(index, it)| Some((index, it.member()?)))
+    };
+    let best = members().min_by_key(|&(_, identity)| {
+        let listed = identity.members.get(&identity.node_id);
+        let last_start = identity.last_start.as_ref();
+        // In order of importance. The two names differ until a leader has recorded the new one.
+        Reverse([
+            !members().any(|(_, other)| has_seen_removal(other, identity)),
+            listed.is_some_and(|member| member.name == name),
+            last_start.is_some_and(|last| last.name == name),
+            listed.is_some_and(|member| member.shares_url(peer_urls)),
+        ])
+    });
+    best.map(|(index, _)| index)
+}
+
+/// Whether `witness` was in a cluster with `member`, and no longer lists it. A witness that does not list itself is still
+/// catching up. One that was killed while `member` joined looks the same, so this never justifies emptying a directory.
+fn has_seen_removal(witness: &Identity, member: &Identity) -> bool {
+    member.members.contains_key(&witness.node_id)
+        && witness.members.contains_key(&witness.node_id)
+        && !witness.members.contains_key(&member.node_id)
 }
 
 fn numbers(shared: &Path) -> io::Result<BTreeSet<u32>> {
@@ -92,7 +149,85 @@ fn numbers(shared: &Path) -> io::Result<BTreeSet<u32>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data_dir::identity::Identity;
+    use crate::{data_dir::last_start::LastStart, format::types::Member};
+
+    /// Takes a subdirectory for a node that no member knows.
+    fn take(shared: &Path) -> Result<(PathBuf, DataDir), DirError> {
+        super::take(shared, "new", &[])
+    }
+
+    /// The member `replicaID`, which lists the members with these IDs.
+    fn member(id: u64, listed: &[u64]) -> Identity {
+        let entry = |id: &u64| {
+            let member = Member {
+                name: format!("replica{id}"),
+                peer_urls: vec![format!("http://host{id}:2380")],
+                ..Member::default()
+            };
+            (*id, member)
+        };
+        let mut identity = Identity::new(id);
+        identity.members = listed.iter().map(entry).collect();
+        identity
+    }
+
+    /// The IDs as which nodes with these names and hosts continue, if they start in this order on a volume with these members.
+    fn chosen(members: &[Identity], nodes: &[(&str, &str)]) -> Vec<u64> {
+        let shared = tempfile::tempdir().unwrap();
+        for (index, identity) in members.iter().enumerate() {
+            let path = shared.path().join(format!("{PREFIX}{}", index + 1));
+            DataDir::open(&path).unwrap().save(identity).unwrap();
+        }
+        let (mut running, mut ids) = (Vec::new(), Vec::new());
+        for (name, host) in nodes {
+            let (_, dir) = super::take(shared.path(), name, &[format!("http://{host}:2380")]).unwrap();
+            ids.push(dir.load().unwrap().unwrap().node_id);
+            running.push(dir);
+        }
+        drop(running);
+        ids
+    }
+
+    #[test]
+    fn a_restarted_replica_returns_to_its_member() {
+        let all = [4, 5, 3, 1, 2];
+        let members = all.map(|id| member(id, &all));
+        let same_names = [("replica1", "host5"), ("replica2", "a"), ("replica3", "b")];
+        assert_eq!(chosen(&members, &same_names), [1, 2, 3]);
+        assert_eq!(chosen(&members, &[("renamed", "host2"), ("new", "a")]), [2, 4]);
+    }
+
+    #[test]
+    fn the_listed_name_counts_more_than_one_that_no_leader_has_recorded() {
+        let mut members = [1, 2, 3].map(|id| member(id, &[1, 2, 3]));
+        for (index, name) in [(1, "replica3"), (2, "recreated")] {
+            members[index].last_start = Some(LastStart {
+                name: name.to_owned(),
+                ..LastStart::default()
+            });
+        }
+        assert_eq!(chosen(&members, &[("replica3", "a")]), [3]);
+        assert_eq!(chosen(&members, &[("recreated", "a")]), [3]);
+    }
+
+    #[test]
+    fn members_that_were_removed_while_they_were_down_come_last() {
+        let (before, after) = ([1, 2, 3, 4, 5], [3, 4, 5]);
+        let members = before.map(|id| member(id, if id < 3 { &before[..] } else { &after[..] }));
+        let nodes = [
+            ("replica1", "host1"),
+            ("a", "a"),
+            ("b", "b"),
+            ("replica2", "host2"),
+        ];
+        assert_eq!(chosen(&members, &nodes), [3, 4, 5, 2]);
+    }
+
+    #[test]
+    fn a_member_that_catches_up_is_no_evidence_of_a_removal() {
+        let members = [member(3, &[1]), member(2, &[1, 2, 3])];
+        assert_eq!(chosen(&members, &[("replica2", "host2")]), [2]);
+    }
 
     fn name(taken: &(PathBuf, DataDir)) -> &str {
         taken.0.file_name().unwrap().to_str().unwrap()

@@ -195,7 +195,7 @@ impl Running {
         let mut dir = match settings.shares_data_dir {
             false => DataDir::open(&settings.data_dir)?,
             true => {
-                let (path, dir) = shared::take(&settings.data_dir)?;
+                let (path, dir) = shared::take(&settings.data_dir, &settings.name, &settings.peer_urls)?;
                 tracing::info!(data_dir = %path.display(), "using a data directory");
                 settings.data_dir = path;
                 dir
