@@ -6,6 +6,7 @@
 //! Where both a current Compose and 1.29 are installed, the tests share the work between them instead of running twice.
 
 mod chaos;
+mod sequences;
 mod testcontainers;
 
 use std::collections::BTreeSet;
@@ -106,6 +107,7 @@ struct Project {
     image: String,
     compose: Vec<String>,
     http_port: u16,
+    reap_after: &'static str,
     /// Projects take turns, because the end of one removes what the build of another one may use.
     _turn: File,
 }
@@ -140,6 +142,7 @@ impl Project {
             image,
             compose,
             http_port: free_ports(3),
+            reap_after: REAP_AFTER,
             _turn: turn,
         };
         build(&project.image, dockerfile, binaries);
@@ -153,7 +156,7 @@ impl Project {
             .args(["-p", &self.name])
             .args(args)
             .current_dir(Path::new(ROOT).join(self.folder))
-            .env("QUORATE_REAP_AFTER", REAP_AFTER)
+            .env("QUORATE_REAP_AFTER", self.reap_after)
             .env("QUORATE_HTTP_PORT", self.http_port.to_string())
             .env("SHOP_PORT", self.http_port.to_string())
             .env("LIBRARY_PORT", self.http_port.to_string())
@@ -539,7 +542,8 @@ async fn containers_keep_names_through_kill_scale_and_restart() {
     register_in_the_end(&browser, "Grace").await;
 
     let load = Load::start(&format!("127.0.0.1:{}", project.http_port + 1), CLIENTS);
-    project.scale("kv-node", 5);
+    // The command in README.
+    project.compose(&["scale", "kv-node=5"]);
     project.healthy("kv-node", 5).await;
     project.voters_are(&project.nodes()).await;
     register_in_the_end(&browser, "Barbara").await;

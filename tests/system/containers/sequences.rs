@@ -1,0 +1,120 @@
+//! Random sequences of `up`, `scale`, `stop`, `kill` and `down` lose no name and cause no false alarm.
+//!
+//! `QUORATE_COMPOSE_SEED` repeats the commands of a run.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+use kv_client::{Client, Config};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use serde_json::Value;
+
+use super::{Compose, Project, REAP_AFTER, WITHIN, register_in_the_end};
+use crate::harness::{Browser, eventually};
+
+const ROUNDS: usize = 5;
+/// The number of nodes in docker-compose.yml.
+const REPLICAS: usize = 3;
+/// With more, the nodes that a plain `up` starts after a `kill` may be no quorum.
+const REPLICAS_MAX: usize = 5;
+/// The commands between two starts. Those with `kill` are more frequent, because no node can leave the cluster then.
+const INTERRUPTIONS: [&[&str]; 6] = [&[], &["stop"], &["down"], &["kill"], &["kill"], &["kill", "down"]];
+
+/// Runs a Compose command, and prints it for the log of a failed test.
+fn compose(project: &Project, line: &str) {
+    println!("docker compose {line}");
+    project.compose(&line.split(' ').collect::<Vec<_>>());
+}
+
+/// Interrupts the system or not, and starts it with any number of nodes. Returns that number.
+fn change(project: &Project, random: &mut StdRng) -> usize {
+    let interruption = INTERRUPTIONS[random.random_range(0..INTERRUPTIONS.len())];
+    for command in interruption {
+        compose(project, command);
+    }
+    let count = random.random_range(REPLICAS..=REPLICAS_MAX);
+    let start = if interruption.is_empty() {
+        format!("scale kv-node={count}")
+    } else if count == REPLICAS {
+        "up -d --no-build".to_owned()
+    } else {
+        format!("up -d --no-build --scale kv-node={count}")
+    };
+    compose(project, &start);
+    count
+}
+
+/// Checks the members and the findings. All nodes must be healthy, which means that they have announced their names.
+async fn check_members(project: &Project) {
+    let endpoints: Vec<String> = project.nodes().into_iter().map(|(_, url)| url).collect();
+    let client = Client::new(Config::new(endpoints.clone())).unwrap();
+    let list = eventually("the members", WITHIN, || async {
+        client.member_list(true).await.map_err(|error| error.to_string())
+    })
+    .await;
+    let names: BTreeSet<&str> = list.members.iter().map(|member| member.name.as_str()).collect();
+    assert_eq!(
+        names.len(),
+        list.members.len(),
+        "a name is listed twice: {list:?}"
+    );
+
+    // A finding from the time before the announcements lasts until the next probe of its link.
+    eventually("no member is said to have lost its data", WITHIN, || async {
+        let mut status = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        status.args(["status", "-w", "json", "--endpoints", &endpoints[0]]);
+        let report: Value = serde_json::from_slice(&status.output().unwrap().stdout).unwrap_or_default();
+        let mut problems = report["problems"].as_array().into_iter().flatten();
+        let has_alarm = problems.any(|problem| problem["code"] == "member-lost-data");
+        let is_right = report["members"].is_array() && !has_alarm;
+        is_right.then_some(()).ok_or(report.to_string())
+    })
+    .await;
+}
+
+async fn run_sequence(reap_after: &'static str) {
+    let Some(mut project) = Project::built(Compose::Current, "", "Dockerfile", &["quorate"]) else {
+        return;
+    };
+    project.reap_after = reap_after;
+    let seed: u64 = match std::env::var("QUORATE_COMPOSE_SEED") {
+        Ok(seed) => seed.parse().unwrap(),
+        Err(_) => rand::random(),
+    };
+    println!("QUORATE_COMPOSE_SEED={seed}");
+    let mut random = StdRng::seed_from_u64(seed);
+    let browser = Browser::new(format!("http://127.0.0.1:{}", project.http_port));
+    let mut registered: Vec<String> = Vec::new();
+    for round in 0..=ROUNDS {
+        let count = if round == 0 {
+            compose(
+                &project,
+                &format!("up -d --no-build --scale kv-node={REPLICAS_MAX}"),
+            );
+            REPLICAS_MAX
+        } else {
+            change(&project, &mut random)
+        };
+        project.healthy("kv-node", count).await;
+        let name = format!("Visitor {round}");
+        register_in_the_end(&browser, &name).await;
+        registered.insert(0, name);
+        check_members(&project).await;
+        eventually("all names, newest first", WITHIN, || async {
+            let listed = browser.names().await?;
+            (listed == registered).then_some(()).ok_or(format!("{listed:?}"))
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn while_members_that_are_down_stay() {
+    run_sequence("1h").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn while_members_that_are_down_are_removed() {
+    run_sequence(REAP_AFTER).await;
+}
