@@ -329,6 +329,10 @@ async fn a_running_demo_can_be_broken() {
             output.status.success() && said.contains("\nPASSED: "),
             "{output:?}"
         );
+        // The demo chooses when a node restarts, so the run can only tell when it saw the node again.
+        let kills = if faults.starts_with("kill") { 2 } else { 0 };
+        assert_eq!(said.matches(" s after the kill\n").count(), kills, "{said}");
+        assert!(!said.contains("restarted after"), "{said}");
     }
     let refused = chaos("corrupt").output().await.unwrap();
     let reason = String::from_utf8_lossy(&refused.stderr);

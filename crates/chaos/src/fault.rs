@@ -200,9 +200,8 @@ impl Fault {
         let mut course = Course::default();
         match &self.what {
             What::Kill(victim) => {
-                cluster.kill(&victim.node).await?;
-                tokio::time::sleep(hold).await;
-                cluster.start_node(&victim.node)?;
+                let seconds = kill_and_restart(cluster, &victim.node, hold).await?.as_secs_f64();
+                course.note = Some(format!("serves requests again {seconds:.1} s after the kill"));
             }
             What::Pause(victim) => {
                 cluster.set_paused(&victim.node, true)?;
@@ -285,7 +284,8 @@ impl Fault {
                 let elections = watch_elections(cluster, hold, interrupted).await?;
                 neighbours.end().await?;
                 course.elections = Some(elections);
-                course.note = Some(elections.to_string());
+                let early = if interrupted.get() { " (interrupted)" } else { "" };
+                course.note = Some(format!("{elections}{early}"));
             }
             What::PauseArchive { leader } => pause_archive(cluster, leader.as_ref(), hold).await?,
             What::LoseCluster => unreachable!("no schedule has it, because it ends the run"),
@@ -302,6 +302,21 @@ impl Fault {
         cluster.is_whole().await?;
         Ok(course)
     }
+}
+
+/// Takes at least `hold`. Returns the time from the kill until all nodes were seen to serve requests.
+async fn kill_and_restart(cluster: &mut Cluster, node: &str, hold: Duration) -> anyhow::Result<Duration> {
+    let killed = Instant::now();
+    cluster.kill(node).await?;
+    // A demo chooses the time of the restart itself, so waiting here would falsify the measurement.
+    if !cluster.is_demo() {
+        tokio::time::sleep(hold).await;
+    }
+    cluster.start_node(node)?;
+    cluster.serves().await?;
+    let outage = killed.elapsed();
+    tokio::time::sleep(hold.saturating_sub(outage)).await;
+    Ok(outage)
 }
 
 async fn remove_voting_guest(cluster: &mut Cluster, leads: bool, hold: Duration) -> anyhow::Result<()> {
@@ -364,7 +379,8 @@ async fn move_clock(
     let mut moved = true;
     while Instant::now() < over {
         cluster.set_clock(node, if moved { offset_s } else { 0 })?;
-        tokio::time::sleep(if strobe { STROBE.min(hold) } else { hold }).await;
+        let left = over.saturating_duration_since(Instant::now());
+        tokio::time::sleep(if strobe { STROBE.min(left) } else { left }).await;
         moved = !moved;
     }
     cluster.set_clock(node, 0)
@@ -384,7 +400,7 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = format!("{:.1} s", Duration::from_millis(self.hold_ms).as_secs_f64());
         match &self.what {
-            What::Kill(victim) => write!(f, "{victim} killed, restarted after {seconds}"),
+            What::Kill(victim) => write!(f, "{victim} killed"),
             What::Pause(victim) => write!(f, "{victim} frozen for {seconds}"),
             What::AddNode => write!(f, "a node added and removed again"),
             What::RemoveNode(victim) => write!(f, "{victim} replaced by an empty node"),
@@ -414,7 +430,7 @@ impl fmt::Display for Fault {
                 thawed_ms,
             } => write!(
                 f,
-                "disk writes of {victim} blocked for {frozen_ms} ms every {} ms for {seconds}",
+                "disk writes of {victim} blocked for {frozen_ms} ms every {} ms for at least {seconds}",
                 frozen_ms + thawed_ms
             ),
             What::FullDisk(victim) => write!(f, "disk of {victim} full for {seconds}"),

@@ -3,9 +3,12 @@
 //! The nodes find each other by name, so adding a node only means scaling the service up. Clients use the
 //! addresses of the containers, which can change when a container is restarted or reconnected.
 
+use std::io;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use futures::future::join_all;
+use tokio::net::TcpStream;
 
 use super::command::run;
 use super::node::{Body, Node, State, asker};
@@ -17,6 +20,8 @@ const SERVICE: &str = "kv-node";
 const CLIENT_PORT: u16 = 2379;
 /// Pause between two checks whether a container has stopped.
 const EXIT_POLL: Duration = Duration::from_millis(100);
+/// Timeout for a connection to a container. The kernel accepts it, however busy the node is.
+const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 
 /// A Compose project.
 pub(crate) struct Project {
@@ -101,6 +106,37 @@ pub(crate) fn node(container: Container) -> anyhow::Result<Node> {
         client_url,
         body: Body::Container(container),
         state: State::Up,
+    })
+}
+
+/// Checks that this host has a route to the containers. Without one, the nodes would only seem to be slow to start.
+pub(crate) async fn check_reachable(nodes: &[Node]) -> anyhow::Result<()> {
+    let addresses: Vec<&str> = nodes
+        .iter()
+        .map(|node| node.client_url.trim_start_matches("http://"))
+        .collect();
+    let attempts: Vec<_> = addresses.iter().copied().map(TcpStream::connect).collect();
+    ensure!(
+        any_answers(attempts, CONNECT_WITHIN).await,
+        Obstacle(format!(
+            "this host cannot reach the containers at {}, as is usual with Docker Desktop: use --demo instead of --compose, \
+             or run this on the Linux host of Docker Engine",
+            addresses.join(", ")
+        ))
+    );
+    Ok(())
+}
+
+/// Whether any attempt to connect gets an answer in time. A refusal is one, from a container whose node does not listen yet.
+async fn any_answers<T>(attempts: Vec<impl Future<Output = io::Result<T>>>, within: Duration) -> bool {
+    let mut limited = Vec::new();
+    for attempt in attempts {
+        limited.push(tokio::time::timeout(within, attempt));
+    }
+    let outcomes = join_all(limited).await;
+    outcomes.into_iter().flatten().any(|outcome| match outcome {
+        Ok(_) => true,
+        Err(error) => error.kind() == io::ErrorKind::ConnectionRefused,
     })
 }
 
@@ -201,5 +237,23 @@ impl Container {
             ])?;
         }
         Ok(!left.is_empty())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+    use std::io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_an_answer_shows_a_route_to_the_containers() {
+        let fails = |kind: io::ErrorKind| ready(io::Result::<()>::Err(kind.into()));
+        let within = Duration::ZERO;
+        assert!(any_answers(vec![fails(HostUnreachable), ready(Ok(()))], within).await);
+        assert!(any_answers(vec![fails(ConnectionRefused)], within).await);
+        assert!(!any_answers(vec![fails(HostUnreachable), fails(NetworkUnreachable)], within).await);
+        assert!(!any_answers(vec![pending::<io::Result<()>>()], within).await);
     }
 }

@@ -93,6 +93,7 @@ impl Cluster {
         let project = Project::here()?;
         let nodes = project.all_running()?.into_iter().map(compose::node);
         let nodes = nodes.collect::<anyhow::Result<Vec<_>>>()?;
+        compose::check_reachable(&nodes).await?;
         Cluster::of(nodes, Home::Compose(project)).await
     }
 
@@ -128,6 +129,11 @@ impl Cluster {
     /// Whether this is a cluster of our own, which contains no other keys and whose nodes keep their names.
     pub(crate) fn is_own(&self) -> bool {
         matches!(self.home, Home::Own(_))
+    }
+
+    /// Whether this is the cluster of a demo, which restarts its nodes itself.
+    pub(crate) fn is_demo(&self) -> bool {
+        matches!(self.home, Home::Demo(_))
     }
 
     /// Kills the nodes of a cluster of our own.
