@@ -9,6 +9,7 @@ mod harness;
 mod announce;
 mod audit;
 mod chaos;
+mod checkout;
 mod churn;
 mod clients;
 mod commands;

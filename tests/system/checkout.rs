@@ -1,0 +1,83 @@
+//! `.gitattributes` and `.gitignore`, in a repository with a few of the project's files.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use quorate_needs::Need;
+use tempfile::TempDir;
+
+/// Runs Git with the line endings of Git for Windows, and without the user's settings. Returns its output.
+fn git(dir: &Path, line: &str) -> String {
+    let output = Command::new("git")
+        .args(["-c", "core.autocrlf=true"])
+        .args(line.split(' '))
+        .current_dir(dir)
+        .env_clear()
+        .env("PATH", std::env::var_os("PATH").unwrap())
+        .env("GIT_CONFIG_NOSYSTEM", "1")
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "git {line}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// A new repository with copies of these files of the project. None if the test must be skipped.
+fn repository(files: &[&str]) -> Option<TempDir> {
+    let need = Need {
+        what: "Git",
+        cure: "install the Debian package git",
+    };
+    if !need.is_met(Command::new("git").arg("--version").output().is_ok()) {
+        return None;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    git(dir.path(), "init --quiet");
+    for file in files {
+        let copy = dir.path().join(file);
+        fs::create_dir_all(copy.parent().unwrap()).unwrap();
+        fs::copy(Path::new(env!("CARGO_MANIFEST_DIR")).join(file), copy).unwrap();
+    }
+    Some(dir)
+}
+
+#[test]
+fn with_autocrlf_scripts_start_and_fixtures_keep_their_bytes() {
+    let files = [
+        ".gitattributes",
+        "scripts/demo",
+        "scripts/chaos/run",
+        "scripts/chaos/kill-leader",
+    ];
+    let Some(dir) = repository(&files) else {
+        return;
+    };
+    let (fixture, bytes) = ("tests/fuzzing/fuzz/corpus/rest/mixed", "one\r\ntwo\n");
+    fs::create_dir_all(dir.path().join(fixture).parent().unwrap()).unwrap();
+    fs::write(dir.path().join(fixture), bytes).unwrap();
+    git(dir.path(), "add .");
+    git(dir.path(), "checkout-index --all --prefix=clone/");
+
+    let clone = dir.path().join("clone");
+    assert_eq!(fs::read_to_string(clone.join(fixture)).unwrap(), bytes);
+    for script in ["scripts/demo", "scripts/chaos/kill-leader"] {
+        let mut command = Command::new(clone.join(script));
+        command
+            .arg("--help")
+            .env("QUORATE_BINARY", env!("CARGO_BIN_EXE_quorate"));
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{script}: {output:?}");
+    }
+}
+
+#[test]
+fn default_data_directories_are_ignored() {
+    let Some(dir) = repository(&[".gitignore"]) else {
+        return;
+    };
+    for data in ["default.quorate", "n1.quorate", "quorate-data", "quorate-chaos"] {
+        fs::create_dir(dir.path().join(data)).unwrap();
+        fs::write(dir.path().join(data).join("LOCK"), "").unwrap();
+    }
+    assert_eq!(git(dir.path(), "status --porcelain"), "?? .gitignore\n");
+}
