@@ -1,5 +1,6 @@
 //! Points in time as people type and read them.
 
+mod forms;
 mod pasted;
 
 use std::time::Duration;

@@ -1,20 +1,25 @@
 //! Times as other programs print them, and as people say them.
 //!
-//! The grammar is that of GNU `date`. That one also guesses, for example which zone `CST` is, or the order in `01/03/2026`. A wrong guess
-//! would revert keys to the wrong hour, so such texts are refused.
+//! A wrong guess, such as which zone `CST` is, would revert keys to the wrong hour. Only the forms in [`forms`] are therefore read, and
+//! only if they name a single moment.
 
 use std::fmt;
 
 use jiff::{
-    Span, SpanRelativeTo, Timestamp, ZonedDateTime,
+    Span, SpanRelativeTo, Timestamp,
     civil::DateTime,
     tz::{AmbiguousOffset, Offset, TimeZone},
 };
 
-use super::{FORMS, When};
+use super::{
+    FORMS, When,
+    forms::{self, Day, Mismatch, Parts},
+};
 
 /// No program prints a longer time.
 const TEXT_BYTES_MAX: usize = 128;
+/// A time can be this far ahead and still mean the present, because clocks differ.
+const AHEAD_SECONDS_MAX: i64 = 60;
 /// Each stands for several zones.
 const AMBIGUOUS_ZONES: [&str; 7] = ["AST", "BST", "CST", "GST", "IST", "PST", "SST"];
 
@@ -23,6 +28,7 @@ const AMBIGUOUS_ZONES: [&str; 7] = ["AST", "BST", "CST", "GST", "IST", "PST", "S
 pub(super) enum Refusal {
     Unknown,
     OrderOfDate,
+    AmbiguousDay,
     NoZone,
     AmbiguousZone(String),
     UnknownZone(String),
@@ -37,6 +43,9 @@ impl fmt::Display for Refusal {
             Refusal::Unknown => write!(f, "expected {FORMS}"),
             Refusal::OrderOfDate => f.write_str(
                 "the order of day and month is ambiguous: begin with the year, as in 2026-03-01 14:30",
+            ),
+            Refusal::AmbiguousDay => f.write_str(
+                "that time zone has another date than this machine, so yesterday is ambiguous: write the date",
             ),
             Refusal::NoZone => f.write_str("the time has no zone: add an offset such as +01:00, or UTC"),
             Refusal::AmbiguousZone(name) => write!(
@@ -71,50 +80,22 @@ pub(super) fn read(text: &str, now: Timestamp, local: Option<&TimeZone>) -> Resu
     if let Some(ago) = ago(&text.to_lowercase()).filter(|_| !text.ends_with('M')) {
         return Ok(ago);
     }
-    check_is_absolute(&text)?;
-    let time = match text
-        .rsplit_once(' ')
-        .and_then(|(rest, name)| Some((rest, region(name)?)))
-    {
-        Some((rest, zone)) => absolute(rest, now, Some(&zone?))?,
-        None => absolute(&text, now, local)?,
-    };
-    super::at(time.as_millisecond()).ok_or(Refusal::Unknown)
+    if is_seconds(&text) {
+        return Err(Refusal::Seconds);
+    }
+    super::at(absolute(&text, now, local)?.as_millisecond()).ok_or(Refusal::Unknown)
 }
 
-/// Removes what the grammar has no place for: the brackets of logs, special spaces, and the comma or "at" before the time of day.
+/// Removes what has no meaning: the brackets of logs, special spaces, and the comma or "at" before the time of day.
 fn tidied(text: &str) -> String {
     let words = text.trim_matches(['[', ']']).split_whitespace();
     let mut words: Vec<&str> = words
         .map(|word| word.trim_end_matches(','))
         .filter(|word| !["at", "Date:", "About", "about"].contains(word))
         .collect();
-    // Go prints both the offset and the name of a zone, and perhaps a monotonic clock.
+    // Go may print a monotonic clock.
     words.pop_if(|word| word.starts_with("m=+"));
-    if let [.., offset, name] = words[..]
-        && offset.starts_with(['+', '-'])
-        && is_zone_name(name)
-    {
-        words.pop();
-    }
-    // git prints the year between the time and its offset.
-    if let [.., year, offset] = &mut words[..]
-        && year.parse::<u16>().is_ok()
-        && offset.starts_with(['+', '-'])
-    {
-        std::mem::swap(year, offset);
-    }
     words.join(" ")
-}
-
-/// The zone of a word such as `Europe/Berlin`.
-fn region(word: &str) -> Option<Result<TimeZone, Refusal>> {
-    let is_region = word.contains('/') && word.starts_with(|c: char| c.is_ascii_uppercase());
-    is_region.then(|| TimeZone::get(word).map_err(|_| Refusal::UnknownZone(word.to_owned())))
-}
-
-fn is_zone_name(word: &str) -> bool {
-    (3..=5).contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_uppercase())
 }
 
 /// `10 minutes ago`, `now-5m`, `now`.
@@ -135,29 +116,11 @@ fn ago(text: &str) -> Option<When> {
     Some(When::Ago(duration.unsigned_abs()))
 }
 
-/// The grammar takes nearly anything for a time, such as `d` or `1.5`, and applies `ago` only to the last unit.
-fn check_is_absolute(text: &str) -> Result<(), Refusal> {
+/// Whether a text begins with what looks like seconds or milliseconds since 1970.
+fn is_seconds(text: &str) -> bool {
     let first = text.split(' ').next().unwrap_or_default();
-    if first
-        .trim_start_matches('@')
-        .parse::<f64>()
-        .is_ok_and(|seconds| seconds.is_finite() && seconds > 1e9)
-    {
-        return Err(Refusal::Seconds);
-    }
-    let numbers: Vec<&str> = first.split(['/', '.', '-']).collect();
-    let is_date = numbers.len() == 3 && numbers.iter().all(|number| number.parse::<u16>().is_ok());
-    if is_date && numbers[0].len() < 4 {
-        return Err(Refusal::OrderOfDate);
-    }
-    let names_day = is_date
-        || ["yesterday", "today"]
-            .iter()
-            .any(|day| first.eq_ignore_ascii_case(day));
-    match (names_day || text.contains(':')) && !text.contains("ago") {
-        true => Ok(()),
-        false => Err(Refusal::Unknown),
-    }
+    let number = first.trim_start_matches('@').parse::<f64>();
+    number.is_ok_and(|seconds| seconds.is_finite() && seconds > 1e9)
 }
 
 fn absolute(text: &str, now: Timestamp, local: Option<&TimeZone>) -> Result<Timestamp, Refusal> {
@@ -165,46 +128,77 @@ fn absolute(text: &str, now: Timestamp, local: Option<&TimeZone>) -> Result<Time
     if let Ok(time) = Timestamp::strptime("%d/%b/%Y:%H:%M:%S %z", text) {
         return Ok(time);
     }
-    let today = local.unwrap_or(&TimeZone::UTC).to_datetime(now);
-    if let Some(name) = text.split(' ').rfind(|word| is_zone_name(word)) {
-        let on_clock = parsed(&text.replace(name, ""), today, Offset::UTC).map(|time| time.datetime());
-        let is_read_without_name = on_clock.is_ok();
-        if let Some(time) = local
-            .zip(on_clock.ok())
-            .and_then(|(local, on_clock)| named(local, on_clock, name))
-        {
-            return Ok(time);
+    let parts = forms::split(text).map_err(|mismatch| match mismatch {
+        Mismatch::Unknown => Refusal::Unknown,
+        Mismatch::OrderOfDate => Refusal::OrderOfDate,
+    })?;
+    let date_here = |time: Timestamp| local.unwrap_or(&TimeZone::UTC).to_datetime(time).date();
+    let zone = parts.zone.and_then(time_zone);
+    let today = zone.map_or(date_here(now), |zone| zone.to_datetime(now).date());
+    let on = |day: Day| {
+        let date = day.date(today).ok_or(Refusal::Unknown)?;
+        moment(&parts, date.to_datetime(parts.time), local)
+    };
+    let time = on(parts.day)?;
+    match parts.day {
+        Day::Yesterday if today != date_here(now) => Err(Refusal::AmbiguousDay),
+        // On an evening in America, UTC has reached the next day, but `23:30 UTC` is still a time of today.
+        Day::Today if time.as_second() > now.as_second() + AHEAD_SECONDS_MAX => {
+            let earlier = on(Day::Yesterday).ok();
+            Ok(earlier
+                .filter(|earlier| date_here(*earlier) == date_here(now))
+                .unwrap_or(time))
         }
-        if AMBIGUOUS_ZONES.contains(&name) {
-            return Err(Refusal::AmbiguousZone(name.to_owned()));
-        }
-        if is_read_without_name && parsed(text, today, Offset::UTC).is_err() {
-            return Err(Refusal::UnknownZone(name.to_owned()));
-        }
+        _ => Ok(time),
     }
-    // A time that names its zone is the same wherever it is read.
-    let here = parsed(text, today, Offset::UTC)?;
-    if here.timestamp() == parsed(text, today, Offset::constant(1))?.timestamp() {
-        return Ok(here.timestamp());
+}
+
+/// The moment at which a clock in the zone of a text shows this time. A remark on the zone must not contradict it.
+fn moment(parts: &Parts<'_>, on_clock: DateTime, local: Option<&TimeZone>) -> Result<Timestamp, Refusal> {
+    let Some(zone) = parts.zone else {
+        return unambiguous(local.ok_or(Refusal::NoZone)?, on_clock);
+    };
+    let time = in_zone(zone, on_clock, local)?;
+    match parts.zone_remark.map(|remark| in_zone(remark, on_clock, local)) {
+        Some(Ok(other)) if other != time => Err(Refusal::Unknown),
+        // After a numeric offset, programs print the zone's name in any language.
+        Some(Err(why)) if !zone.contains(['+', '-']) => Err(why),
+        _ => Ok(time),
     }
-    let time = local
-        .ok_or(Refusal::NoZone)?
-        .to_ambiguous_timestamp(here.datetime());
+}
+
+fn in_zone(name: &str, on_clock: DateTime, local: Option<&TimeZone>) -> Result<Timestamp, Refusal> {
+    // With `TZ=UTC-8`, the local zone is called UTC, but that is not what a text means by it.
+    let own = local.filter(|_| forms::offset(name).is_none());
+    if let Some(time) = own.and_then(|own| named(own, on_clock, name)) {
+        return Ok(time);
+    }
+    match time_zone(name) {
+        Some(zone) => unambiguous(&zone, on_clock),
+        None if AMBIGUOUS_ZONES.contains(&name) => Err(Refusal::AmbiguousZone(name.to_owned())),
+        None if forms::is_abbreviation(name) || forms::is_region(name) => {
+            Err(Refusal::UnknownZone(name.to_owned()))
+        }
+        None => Err(Refusal::Unknown),
+    }
+}
+
+/// The zone of a name that means the same on every machine.
+fn time_zone(name: &str) -> Option<TimeZone> {
+    match forms::offset(name).or_else(|| forms::abbreviation(name)) {
+        Some(offset) => Some(offset.to_time_zone()),
+        None if forms::is_region(name) => TimeZone::get(name).ok(),
+        None => None,
+    }
+}
+
+fn unambiguous(zone: &TimeZone, on_clock: DateTime) -> Result<Timestamp, Refusal> {
+    let time = zone.to_ambiguous_timestamp(on_clock);
     match time.offset() {
         AmbiguousOffset::Fold { before, after } => Err(Refusal::Repeated(before, after)),
         AmbiguousOffset::Gap { .. } => Err(Refusal::Skipped),
         _ => time.unambiguous().map_err(|_| Refusal::Unknown),
     }
-}
-
-/// What the text means to somebody with this offset, whose clock shows `today`.
-fn parsed(text: &str, today: DateTime, offset: Offset) -> Result<ZonedDateTime, Refusal> {
-    let base = offset
-        .to_time_zone()
-        .to_zoned_datetime(today)
-        .map_err(|_| Refusal::Unknown)?;
-    let time = parse_datetime::parse_datetime_at_date(base, text).ok();
-    time.and_then(|time| time.into_zoned()).ok_or(Refusal::Unknown)
 }
 
 /// The time at which a zone has shown this time under this name. That also tells the two hours apart when summer time ends.
@@ -255,6 +249,11 @@ mod tests {
             "Mar 1, 2026, 2:30:00\u{202f}PM GMT+1",
             "1 Mar 2026, 14:30:00 CET",
             "[01/Mar/2026:14:30:00 +0100]",
+            "2026-03-01 13:30:00 (UTC)",
+            "March 01, 2026, 08:30:00 (UTC-05:00)",
+            "Sun, 1 Mar 2026 21:30:00 +0800 (CST)",
+            "01-Mar-2026 19:00 UTC +5:30",
+            "20260301 1:30pm utc",
         ] {
             for zone in [None, Some(BERLIN), Some("EST5")] {
                 assert_eq!(
@@ -282,6 +281,25 @@ mod tests {
         assert_eq!(
             read_in(Some(BERLIN), "yesterday 23:50"),
             at("2026-02-28T22:50:00Z")
+        );
+    }
+
+    #[test]
+    fn a_time_of_day_in_a_zone_that_has_reached_the_next_day() {
+        let new_york = TimeZone::posix("EST5").unwrap();
+        let evening = |text| read(text, "2026-03-02T01:00:00Z".parse().unwrap(), Some(&new_york));
+        assert_eq!(evening("00:30 UTC"), at("2026-03-02T00:30:00Z"));
+        assert_eq!(evening("23:30 UTC"), at("2026-03-01T23:30:00Z"));
+        // It stays in the future, where the node rejects it.
+        assert_eq!(evening("01:30 UTC"), at("2026-03-02T01:30:00Z"));
+        assert_eq!(evening("yesterday 23:30 UTC"), Err(Refusal::AmbiguousDay));
+        assert_eq!(
+            read_in(Some("UTC0"), "07:30:00 +12:00"),
+            at("2026-03-01T19:30:00Z")
+        );
+        assert_eq!(
+            read_in(Some("UTC-8"), "2026-03-01 13:30 UTC"),
+            at("2026-03-01T13:30:00Z")
         );
     }
 
@@ -314,7 +332,9 @@ mod tests {
         assert_eq!(berlin("2025-10-26 02:30 +02"), at("2025-10-26T00:30:00Z"));
         assert_eq!(berlin("2025-10-26 02:30 CET"), at("2025-10-26T01:30:00Z"));
         assert_eq!(berlin("2025-03-30 02:30"), Err(Refusal::Skipped));
-        assert_eq!(berlin("01/03/2026 14:30"), Err(Refusal::OrderOfDate));
+        for text in ["01/03/2026 14:30", "14:30 01/02/2025", "Sat 01/02/2025 14:30:00"] {
+            assert_eq!(berlin(text), Err(Refusal::OrderOfDate), "{text}");
+        }
         assert_eq!(
             berlin("Sun Mar  1 21:30:00 HKT 2026"),
             Err(Refusal::UnknownZone("HKT".to_owned()))
@@ -338,6 +358,16 @@ mod tests {
             "1 month ago",
             "2026-02-30",
             "25:00",
+            "14:30:00 h",
+            "14:30h",
+            "14:30 pst",
+            "14:30 pm",
+            "14:30 15:30",
+            "14:30 (roughly)",
+            "14:30 +0100 (UTC)",
+            "Mon 14:30",
+            "Mon 2026-03-01 14:30",
+            "1 Mar 26 14:30",
         ] {
             assert_eq!(berlin(text), Err(Refusal::Unknown), "{text}");
         }
