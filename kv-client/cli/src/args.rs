@@ -73,8 +73,8 @@ pub(crate) enum Action {
         /// Only show what would be deleted
         #[arg(long)]
         dry_run: bool,
-        /// Has no effect; without it, etcdctl waits 2 s before it deletes up to RANGE_END
-        #[arg(long, hide_short_help = true)]
+        /// Delete up to RANGE_END without the warning, and without the pause in a terminal
+        #[arg(long)]
         range: bool,
     },
     /// Run a transaction read from standard input

@@ -140,7 +140,10 @@ impl Session {
         })
     }
 
-    pub(super) async fn del(&self, args: &DelArgs) -> Outcome {
+    pub(super) async fn del(&self, args: &DelArgs, is_range_meant: bool) -> Outcome {
+        if args.has_range_end() && !is_range_meant {
+            self.warn_of_ranges(&[args.request()]).await;
+        }
         let answer = self.client.delete_range(args.request()).await?;
         let forms = Forms::new(
             || json::del(&answer),
@@ -173,6 +176,7 @@ impl Session {
         let failed = |why: String| Failure::usage(format!("transaction: {why}"), "see: txn --help");
         let mut lines = lines::of_stdin().map_err(|error| failed(error.to_string()))?;
         let script = script::read(&mut *lines, prompt).map_err(|error| failed(error.to_string()))?;
+        self.warn_of_ranges(&script.implicit_ranges).await;
         let needs = Needs::of(&Request::RequestTxn(script.request.clone()));
         let answer = match self.client.txn(script.request).await.map_err(Failure::from) {
             Err(denied) if denied.is_denied() => {

@@ -43,6 +43,7 @@ mod overview;
 mod parse;
 mod password;
 mod program;
+mod range_warning;
 mod ranges;
 mod recover;
 mod repl;

@@ -85,6 +85,11 @@ impl RevisionArgs {
 }
 
 impl DelArgs {
+    /// Whether a second argument makes this a range.
+    pub(crate) fn has_range_end(&self) -> bool {
+        self.range_end.as_ref().is_some_and(|end| !end.is_empty())
+    }
+
     /// The request to send.
     pub(crate) fn request(&self) -> DeleteRangeRequest {
         let (key, range_end) = bounds(&self.key, self.range_end.as_ref(), self.prefix, self.from_key);

@@ -214,8 +214,10 @@ async fn in_session(global: &Global, command: &Action) -> Outcome {
             args, dry_run: true, ..
         } => session.preview_del(args).await,
         Action::Del {
-            args, dry_run: false, ..
-        } => session.del(args).await,
+            args,
+            dry_run: false,
+            range,
+        } => session.del(args, *range).await,
         Action::Txn(args) => session.txn(*args).await,
         Action::Compact { revision, physical } => {
             session

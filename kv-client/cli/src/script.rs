@@ -8,7 +8,7 @@ mod request;
 
 use std::io::{self, Write};
 
-use kv_proto::etcdserverpb::TxnRequest;
+use kv_proto::etcdserverpb::{DeleteRangeRequest, TxnRequest};
 
 use super::{
     lines::{INPUT_BYTES_MAX, Lines},
@@ -28,6 +28,8 @@ pub(super) struct Script {
     pub(super) request: TxnRequest,
     pub(super) success_views: Vec<RangeView>,
     pub(super) failure_views: Vec<RangeView>,
+    /// The deletions of both branches that have a range end, but not `--range`.
+    pub(super) implicit_ranges: Vec<DeleteRangeRequest>,
 }
 
 /// Why a transaction cannot be read.
@@ -132,6 +134,7 @@ pub(super) fn read(lines: &mut dyn Lines, mut prompt: Option<&mut dyn Write>) ->
     }
     unparsed.into_iter().try_for_each(add)?;
     input.expect_end()?;
+    script.implicit_ranges = requests.implicit_ranges;
     Ok(script)
 }
 

@@ -39,18 +39,25 @@ enum RequestLine {
     Del {
         #[command(flatten)]
         args: DelArgs,
-        /// Only silences a warning of etcdctl.
-        #[arg(long = "range")]
-        _range: bool,
+        /// Silences the warning about a range.
+        #[arg(long)]
+        range: bool,
     },
 }
 
 /// A parser for requests, which takes far longer to build than to use.
-pub(super) struct Requests(clap::Command);
+pub(super) struct Requests {
+    parser: clap::Command,
+    /// The deletions so far that have a range end, but not `--range`.
+    pub(super) implicit_ranges: Vec<DeleteRangeRequest>,
+}
 
 impl Requests {
     pub(super) fn new() -> Requests {
-        Requests(RequestLine::command())
+        Requests {
+            parser: RequestLine::command(),
+            implicit_ranges: Vec::new(),
+        }
     }
 
     /// Returns the request, and how to print its response.
@@ -70,13 +77,18 @@ impl Requests {
             return Err(LineError::SplitQuotes);
         }
         if let Some(request) = without_flags(&line.words) {
+            if let Request::RequestDeleteRange(deletion) = &request
+                && !deletion.range_end.is_empty()
+            {
+                self.implicit_ranges.push(deletion.clone());
+            }
             return Ok((request, RangeView::default()));
         }
         let words = self
             .with_plain_switches(line.words)
             .into_iter()
             .map(OsString::from_vec);
-        let matches = self.0.try_get_matches_from_mut(words);
+        let matches = self.parser.try_get_matches_from_mut(words);
         let parsed = matches.and_then(|mut matches| RequestLine::from_arg_matches_mut(&mut matches));
         let mut view = RangeView::default();
         let request = match parsed.map_err(|error| LineError::Argument(message(&error)))? {
@@ -88,7 +100,12 @@ impl Requests {
                 let value = args.value.clone().or(args.ignore_value.then(Bytes::new));
                 Request::RequestPut(args.request(value.ok_or(LineError::NoValue)?))
             }
-            RequestLine::Del { args, .. } => Request::RequestDeleteRange(args.request()),
+            RequestLine::Del { args, range } => {
+                if args.has_range_end() && !range {
+                    self.implicit_ranges.push(args.request());
+                }
+                Request::RequestDeleteRange(args.request())
+            }
         };
         Ok((request, view))
     }
@@ -96,7 +113,7 @@ impl Requests {
     /// Replaces Go's `--prefix=true` with `--prefix`, and lets `--prefix=false` remove it.
     fn with_plain_switches(&self, words: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
         let name = words.first().and_then(|name| str::from_utf8(name).ok());
-        let Some(command) = name.and_then(|name| self.0.find_subcommand(name)) else {
+        let Some(command) = name.and_then(|name| self.parser.find_subcommand(name)) else {
             return words;
         };
         let switch = |word: &[u8]| {
