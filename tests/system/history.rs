@@ -288,3 +288,44 @@ async fn reads_are_audited_on_request_and_busy_clients_are_named() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn an_unquoted_name_and_a_time_are_explained() {
+    let mut cluster = Launcher::new(1).prepare();
+    cluster.nodes[0].start_again();
+    cluster.ready().await;
+    let url = cluster.urls().remove(0);
+    let person = Person(&url, "");
+    let printed = |line: &str| {
+        let output = person.output(line);
+        assert!(output.status.success(), "{line}: {output:?}");
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap())
+    };
+    for key in [
+        "names/by-name/ada",
+        "names/by-name/grace",
+        "names/by-name/radia",
+        "x1",
+        "x2",
+    ] {
+        person.run(&format!("put {key} 1"));
+    }
+    assert_eq!(printed("del x1 x9 --range"), ["2\n", ""]);
+    let [deleted, warning] = printed("del names/by-name/alan turing");
+    assert_eq!(deleted, "2\n");
+    let range = r#"a range: 2 keys from "names/by-name/alan" up to "turing""#;
+    assert!(
+        warning.contains(range) && !warning.contains("Ctrl-C"),
+        "{warning}"
+    );
+
+    let history = person.history("names/ --prefix");
+    let time = history[0]["time"].as_str().unwrap();
+    for command in ["undo", "revert names/ --prefix --to"] {
+        let [_, note] = printed(&format!("{command} {time} --dry-run"));
+        assert!(
+            note.contains(&format!("note: the time is read as {time}\n")),
+            "{note}"
+        );
+    }
+}

@@ -1,6 +1,9 @@
 //! Times in place of revisions.
 
-use std::fmt::Display;
+use std::{
+    fmt::Display,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use kv_client::When;
@@ -70,6 +73,19 @@ fn accept_time(command: Command) -> Command {
 fn time_of(matches: &ArgMatches) -> Option<When> {
     let when = parse_or_zero(matches.get_raw(REV)?.next_back()?.to_str()?).ok()?;
     (!matches!(when, When::Revision(_))).then_some(when)
+}
+
+/// Shows how a time was read, so that a wrong day or zone is noticed before keys change.
+pub(crate) fn note_moment(when: When) {
+    let (moment, about) = match when {
+        When::At(moment) => (moment, ""),
+        // The node counts back from its own clock.
+        When::Ago(ago) => (SystemTime::now().checked_sub(ago).unwrap_or(UNIX_EPOCH), "about "),
+        _ => return,
+    };
+    let since_1970 = moment.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let local = kv_process::time::local(u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX));
+    kv_process::errln!("note: the time is read as {about}{local}");
 }
 
 impl Session {

@@ -5,6 +5,14 @@ use std::time::{Duration, SystemTime};
 use kv_client::When;
 use kv_process::time;
 
+/// Follows the reason why a text is refused.
+const ACCEPTED: &str = "\
+Accepted forms of a time:
+  ago          90s, 2d12h, '10 minutes ago', now-5m
+  local        14:30, '2:30 pm', 'yesterday 23:50', 2026-03-01, '2026-03-01 14:30:15', 'Mar 1 2026 14:30'
+  with a zone  2026-03-01T14:30:00Z, or a local form followed by UTC, +01:00, CET or Europe/Berlin
+  since 1970   @1772375400";
+
 /// Reads a revision, which may be 0, or a time.
 pub(crate) fn parse_or_zero(text: &str) -> Result<When, String> {
     match time::When::read(text, true) {
@@ -12,7 +20,10 @@ pub(crate) fn parse_or_zero(text: &str) -> Result<When, String> {
         Ok(time::When::At(unix_ms)) => Ok(When::At(SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms))),
         Ok(time::When::Ago(ago)) => Ok(When::Ago(ago)),
         _ if text.parse::<i64>().is_ok() => Err("must not be negative".to_owned()),
-        other => Err(other.err().unwrap_or_else(|| format!("expected {}", time::FORMS))),
+        other => {
+            let why = other.err().unwrap_or_else(|| format!("expected {}", time::FORMS));
+            Err(format!("{why}\n\n{ACCEPTED}"))
+        }
     }
 }
 

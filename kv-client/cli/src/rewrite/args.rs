@@ -73,6 +73,20 @@ pub(crate) enum RewriteCommand {
     },
 }
 
+impl RewriteCommand {
+    /// The revision or time of an `undo` or `revert` that shows a preview.
+    pub(super) fn previewed_target(&self) -> Option<When> {
+        let (target, consent) = match self {
+            RewriteCommand::Undo {
+                revision, consent, ..
+            } => (Some(*revision), *consent),
+            RewriteCommand::Revert(args) => (args.to, args.consent),
+            RewriteCommand::Export { .. } | RewriteCommand::Import { .. } => return None,
+        };
+        target.filter(|_| consent.dry_run || !consent.yes)
+    }
+}
+
 // The arguments of `revert`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct RevertArgs {

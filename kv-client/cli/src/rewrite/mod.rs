@@ -27,6 +27,7 @@ use crate::{
     exit::{Exit, Failure},
     global::WriteOut,
     key_args::DelArgs,
+    when::note_moment,
 };
 
 /// Keys that `del --dry-run` lists, as many as the preview of a rewrite.
@@ -35,6 +36,9 @@ const LISTED_KEYS: i64 = 100;
 impl Session {
     pub(crate) async fn rewrite_command(&self, command: &RewriteCommand) -> Outcome {
         self.check_report_form()?;
+        if let Some(when) = command.previewed_target() {
+            note_moment(when);
+        }
         let (job, consent) = match command {
             RewriteCommand::Export { prefix, rev } => {
                 return export::run(&self.client, prefix, self.revision_at(*rev).await?).await;

@@ -295,3 +295,41 @@ async fn the_help_names_every_exit_code() {
         assert!(help.contains(&format!("\n  {code}  ")), "{code}: {help}");
     }
 }
+
+#[tokio::test]
+async fn a_refused_time_lists_the_accepted_forms() {
+    let server = Scripted::start([]).await;
+    for time in ["14:30:00 h", "14:30 01/02/2025", "Sat 01/02/2025 14:30:00"] {
+        let refused = run(&server.endpoint(), &["get", "k", "--rev", time], "").await;
+        assert_eq!(refused.status.code(), Some(2), "{time}");
+        let error = String::from_utf8(refused.stderr).unwrap();
+        assert!(error.contains("Accepted forms of a time:"), "{error}");
+    }
+    assert_eq!(server.calls(), 0);
+}
+
+#[tokio::test]
+async fn a_range_is_deleted_although_it_cannot_be_counted() {
+    let denied = Step::Fail(Code::PermissionDenied, "etcdserver: permission denied");
+    let server = Scripted::start([denied]).await;
+    let deleted = run(&server.endpoint(), &["del", "a", "z"], "").await;
+    assert!(deleted.status.success(), "{deleted:?}");
+    let warning = String::from_utf8(deleted.stderr).unwrap();
+    assert!(
+        warning.contains(r#"a range: all keys from "a" up to "z""#),
+        "{warning}"
+    );
+    assert_eq!(server.calls(), 2);
+}
+
+#[tokio::test]
+async fn a_transaction_warns_of_ranges_without_the_flag() {
+    let server = Scripted::start([]).await;
+    let script = "\ndel a b\ndel c d --range\ndel e\ndel f --prefix\n\ndel g h --prev-kv\n";
+    let warnings = String::from_utf8(run(&server.endpoint(), &["txn"], script).await.stderr).unwrap();
+    let keys: Vec<&str> = warnings
+        .lines()
+        .filter_map(|line| line.split('"').nth(1))
+        .collect();
+    assert_eq!(keys, ["a", "g"], "{warnings}");
+}
