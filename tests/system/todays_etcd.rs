@@ -189,6 +189,23 @@ async fn get_filters_streams_and_prints_hex() {
 }
 
 #[tokio::test]
+async fn the_status_of_an_endpoint_has_all_fields() {
+    let node = Node::start(&["--quota-backend-bytes=123456789"]).await;
+    let fields = node.ok("endpoint status -w fields").await;
+    let names: Vec<&str> = fields.lines().filter_map(|line| line.split('"').nth(1)).collect();
+    assert_eq!(
+        names.join(" "),
+        "ClusterID MemberID Revision RaftTerm Version StorageVersion DBSize DBSizeInUse DBSizeQuota Leader IsLearner \
+         RaftIndex RaftTerm RaftAppliedIndex Errors Endpoint DowngradeTargetVersion DowngradeEnabled"
+    );
+    assert!(fields.contains("\n\"DBSizeQuota\" : 123456789\n"), "{fields}");
+    assert!(
+        fields.ends_with("\"DowngradeTargetVersion\" : \"\"\n\"DowngradeEnabled\" : false\n\n"),
+        "{fields}"
+    );
+}
+
+#[tokio::test]
 async fn a_stream_of_several_pieces_is_merged() {
     let node = Node::start(&[]).await;
     for key in ["a", "b", "c"] {

@@ -127,9 +127,14 @@ impl Fields {
 
     /// One endpoint's status.
     pub(super) fn status(self, endpoint: &str, answer: &StatusResponse) -> Fields {
+        let downgrade = answer.downgrade_info.as_ref();
+        let target_version = downgrade.map_or("", |info| info.target_version.as_str());
         self.header(answer.header.as_ref())
             .quoted("Version", answer.version.as_bytes())
+            .quoted("StorageVersion", answer.storage_version.as_bytes())
             .plain("DBSize", answer.db_size)
+            .plain("DBSizeInUse", answer.db_size_in_use)
+            .plain("DBSizeQuota", answer.db_size_quota)
             .plain("Leader", answer.leader)
             .plain("IsLearner", answer.is_learner)
             .plain("RaftIndex", answer.raft_index)
@@ -137,6 +142,8 @@ impl Fields {
             .plain("RaftAppliedIndex", answer.raft_applied_index)
             .plain("Errors", format_args!("[{}]", answer.errors.join(" ")))
             .quoted("Endpoint", endpoint.as_bytes())
+            .quoted("DowngradeTargetVersion", target_version.as_bytes())
+            .plain("DowngradeEnabled", downgrade.is_some_and(|info| info.enabled))
             .end()
     }
 

@@ -68,6 +68,21 @@ fn without_digits(printed: &[u8]) -> String {
     text(printed).replace(|c: char| c.is_ascii_digit(), "")
 }
 
+/// The fields of a status that etcdctl 3.5 has, without digits. `todays_etcd` in the system tests checks the later ones.
+fn status_of_3_5(printed: &[u8]) -> String {
+    let later = [
+        "\"StorageVersion\"",
+        "\"DBSizeInUse\"",
+        "\"DBSizeQuota\"",
+        "\"DowngradeTargetVersion\"",
+        "\"DowngradeEnabled\"",
+    ];
+    without_digits(printed)
+        .split_inclusive('\n')
+        .filter(|line| !later.into_iter().any(|name| line.starts_with(name)))
+        .collect()
+}
+
 /// The names of the fields, if their values differ between runs.
 fn names(printed: &[u8]) -> Vec<String> {
     let name = |line: &str| line.split(" : ").next().map(str::to_owned);
@@ -141,7 +156,7 @@ async fn questions_are_answered_as_by_etcdctl() {
             &["lease", "timetolive", "1a2b", "--keys"][..],
             without_digits as fn(&[u8]) -> String,
         ),
-        (&["endpoint", "status"], without_digits),
+        (&["endpoint", "status"], status_of_3_5),
         (&["endpoint", "health"], |printed| names(printed).join("\n")),
     ] {
         let args = [args, &["-w", "fields"]].concat();
