@@ -16,6 +16,7 @@ use super::{
     lines::{self, INPUT_BYTES_MAX, SharedStdin},
     output::{self, RangeView, print},
     program::NODE_PROGRAM,
+    range_warning::warn_of_ranges,
     rights::Needs,
     script, text,
 };
@@ -142,7 +143,7 @@ impl Session {
 
     pub(super) async fn del(&self, args: &DelArgs, is_range_meant: bool) -> Outcome {
         if args.has_range_end() && !is_range_meant {
-            self.warn_of_ranges(&[args.request()]).await;
+            self.warn_of_range(&args.request()).await;
         }
         let answer = self.client.delete_range(args.request()).await?;
         let forms = Forms::new(
@@ -176,7 +177,7 @@ impl Session {
         let failed = |why: String| Failure::usage(format!("transaction: {why}"), "see: txn --help");
         let mut lines = lines::of_stdin().map_err(|error| failed(error.to_string()))?;
         let script = script::read(&mut *lines, prompt).map_err(|error| failed(error.to_string()))?;
-        self.warn_of_ranges(&script.implicit_ranges).await;
+        warn_of_ranges(&script.implicit_ranges).await;
         let needs = Needs::of(&Request::RequestTxn(script.request.clone()));
         let answer = match self.client.txn(script.request).await.map_err(Failure::from) {
             Err(denied) if denied.is_denied() => {

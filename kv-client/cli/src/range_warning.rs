@@ -11,33 +11,14 @@ use crate::{commands::Session, text::quoted};
 
 /// Long enough to read the warning and press Ctrl-C.
 const PAUSE: Duration = Duration::from_secs(4);
-/// Each range costs a request, and a transaction can have very many.
-const COUNTED_RANGES_MAX: usize = 10;
 
 impl Session {
-    /// Says how many keys each range has. In a terminal, it then leaves time to cancel.
-    pub(crate) async fn warn_of_ranges(&self, deletions: &[DeleteRangeRequest]) {
-        let mut may_delete = false;
-        for deletion in deletions.iter().take(COUNTED_RANGES_MAX) {
-            let keys = self.count_keys(deletion).await;
-            may_delete |= keys != Some(0);
-            errln!(
-                "warning: del with two arguments deletes a range: {} from {} up to {}. Quote a key that contains spaces, or pass --range",
-                keys.map_or_else(|| "all keys".to_owned(), |keys| count(keys, "key")),
-                quoted(&deletion.key),
-                quoted(&deletion.range_end)
-            );
-        }
-        let uncounted = deletions.len().saturating_sub(COUNTED_RANGES_MAX);
-        if uncounted > 0 {
-            errln!(
-                "warning: the transaction deletes {}",
-                count(uncounted, "more range")
-            );
-        }
-        if (may_delete || uncounted > 0) && std::io::stderr().is_terminal() {
-            errln!("continuing in {} s; press Ctrl-C to cancel", PAUSE.as_secs());
-            tokio::time::sleep(PAUSE).await;
+    /// Says how many keys the range has. In a terminal, it then leaves time to cancel.
+    pub(crate) async fn warn_of_range(&self, deletion: &DeleteRangeRequest) {
+        let keys = self.count_keys(deletion).await;
+        warn(deletion, keys);
+        if keys != Some(0) {
+            pause().await;
         }
     }
 
@@ -50,5 +31,31 @@ impl Session {
             ..RangeRequest::default()
         };
         usize::try_from(self.client.range(request).await.ok()?.count).ok()
+    }
+}
+
+/// The same for a transaction, without numbers: it stays a single request, as in etcdctl.
+pub(crate) async fn warn_of_ranges(deletions: &[DeleteRangeRequest]) {
+    for deletion in deletions {
+        warn(deletion, None);
+    }
+    if !deletions.is_empty() {
+        pause().await;
+    }
+}
+
+fn warn(deletion: &DeleteRangeRequest, keys: Option<usize>) {
+    errln!(
+        "warning: del with two arguments deletes a range: {} from {} up to {}. Quote a key that contains spaces, or pass --range",
+        keys.map_or_else(|| "all keys".to_owned(), |keys| count(keys, "key")),
+        quoted(&deletion.key),
+        quoted(&deletion.range_end)
+    );
+}
+
+async fn pause() {
+    if std::io::stderr().is_terminal() {
+        errln!("continuing in {} s; press Ctrl-C to cancel", PAUSE.as_secs());
+        tokio::time::sleep(PAUSE).await;
     }
 }

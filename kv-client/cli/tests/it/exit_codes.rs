@@ -332,4 +332,5 @@ async fn a_transaction_warns_of_ranges_without_the_flag() {
         .filter_map(|line| line.split('"').nth(1))
         .collect();
     assert_eq!(keys, ["a", "g"], "{warnings}");
+    assert_eq!(server.calls(), 1);
 }
