@@ -111,7 +111,9 @@ async fn try_list(app: &App, uri: &Uri) -> Result<Response, Problem> {
         },
     };
     let cursor = cursor.as_deref().map(Cursor::decode).transpose()?;
-    let page = app.registry.page(cursor, limit).await.map_err(Problem::reading)?;
+    let page = crate::list::page(&app.registry, cursor, limit)
+        .await
+        .map_err(Problem::reading)?;
     Ok(Json(NamesPage {
         names: page.entries,
         next: page.older.map(Cursor::encode),

@@ -96,7 +96,7 @@ impl App {
         let name = parse_name(typed)?;
         match self.registry.lookup(&name).await.map_err(Problem::reading)? {
             Some(entry) => Ok((name, entry)),
-            None => Err(Problem::NotRegistered(name)),
+            None => Err(Problem::NotRegistered),
         }
     }
 }

@@ -1,9 +1,10 @@
 //! A registered name, in its stored and its public form.
 
 use crate::clock::rfc3339;
-use crate::keys::Position;
+use crate::keys::{Position, name_key};
 use crate::name::Name;
 use chrono::{DateTime, Utc};
+use kv_proto::mvccpb::KeyValue;
 use serde::{Deserialize, Serialize, Serializer};
 
 /// A registered name, as returned by the JSON API.
@@ -71,6 +72,12 @@ impl StoredEntry {
             id: format!("{:032x}", self.id),
         };
         serde_json::to_vec(&record).expect("strings can always be encoded as JSON")
+    }
+
+    /// The entry in a name's own key. `None` for what this app did not write, including a copy under another key.
+    pub(crate) fn of_own_key(kv: &KeyValue) -> Option<StoredEntry> {
+        let stored = StoredEntry::decode(&kv.value).ok()?;
+        (kv.key == name_key(&stored.entry.name).as_bytes()).then_some(stored)
     }
 
     /// Decodes stored bytes.

@@ -3,7 +3,7 @@
 //! | event | id | data |
 //! | --- | --- | --- |
 //! | `names` | the revision | the new names, as rows of the page's table |
-//! | `missed` | none | empty; names have been missed, so the client must read the list again |
+//! | `missed` | none | `reload`; names were missed, changed or deleted, so the client must read the list again |
 //!
 //! The client sends the last revision that it has seen: in `Last-Event-ID` after a lost connection, otherwise in
 //! `?after=`. An instance that has not reached this revision yet sends nothing until it has.
@@ -81,7 +81,8 @@ impl Listening {
                 Next::Nothing => self.changes.changed().await.ok()?,
                 Next::Missed => {
                     self.is_over = true;
-                    return Some(Event::default().event("missed").data(""));
+                    // Browsers ignore an event without data.
+                    return Some(Event::default().event("missed").data("reload"));
                 }
                 Next::End => return None,
             }

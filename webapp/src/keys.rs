@@ -2,18 +2,23 @@
 //!
 //! | key | value | purpose |
 //! | --- | --- | --- |
-//! | `names/by-name/<comparison key>` | the entry | looking up a name; ensures that it has only one entry |
-//! | `names/by-time/<newest first>` | the entry | reading a page, newest first, without reading further entries |
-//! | `names/by-time-asc/<oldest first>` | empty | finding the start of the next newer page |
+//! | `names/by-name/<comparison key>` | the entry | the name's own key: decides whether it is registered, and by which entry |
+//! | `names/by-time/<newest first>` | the entry | the order of the list |
+//! | `names/by-time-asc/<oldest first>` | empty | the same, for paging backwards |
 //!
-//! All three are written in one transaction, so they always agree. There is an index for each direction because
+//! All three are written in one transaction. Users delete and restore only the first, so a row of an index can be
+//! out of date (see `list.rs`).
+//!
+//! There is an index for each direction because
 //! etcd reads a whole range before it sorts it in any other order than by ascending key. A [`Position`] consists of
 //! the time and the random id of the registration, in big-endian hexadecimal. The newest-first index inverts all
 //! bits, so the two orders are exact opposites, even within a millisecond. The time comes from the web host, so
 //! entries are ordered by the timestamps that users see.
 
+use crate::name::comparison_key;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
 
 /// Prefix of the keys that hold one entry per name.
 pub const BY_NAME: &str = "names/by-name/";
@@ -21,6 +26,18 @@ pub const BY_NAME: &str = "names/by-name/";
 pub(crate) const BY_TIME: &str = "names/by-time/";
 /// Prefix of the index from the oldest entry to the newest.
 pub(crate) const BY_TIME_ASC: &str = "names/by-time-asc/";
+
+/// The own key of a name, given as it is shown.
+pub(crate) fn name_key(shown: &str) -> String {
+    format!("{BY_NAME}{}", comparison_key(shown))
+}
+
+/// The first key after `key`.
+pub(crate) fn after(key: &[u8]) -> Bytes {
+    let mut next = key.to_vec();
+    next.push(0);
+    Bytes::from(next)
+}
 
 /// The end of the range of keys with a prefix. Every prefix here ends with `/`, and the next character in ASCII is
 /// `0`.

@@ -12,7 +12,7 @@
 //! | `GET /` | form and newest names; `?cursor=` selects another page; `?registered=NAME` confirms NAME if it exists |
 //! | `POST /names` (form field `name`) | 303 to `/?registered=NAME&node=ID`, or a page with the reason for the failure |
 //! | `GET /names?name=NAME` | 303 to the page of that name |
-//! | `GET /names/NAME` | the entry of that name (404 if there is none), and names that begin with it |
+//! | `GET /names/NAME` | the entry of that name (404 if there is none), and names that begin with it, ignoring accents |
 //! | `POST /api/names` `{"name": NAME}` | 201 and the entry, with a `Location` header |
 //! | `GET /api/names?limit=&cursor=` | 200 `{"names": [entry…], "next": cursor or null}`; limit 1 to 100, default 20 |
 //! | `GET /api/names/NAME` | 200 and the entry |
@@ -59,6 +59,7 @@ mod events;
 mod health;
 mod keys;
 mod layers;
+mod list;
 mod live;
 mod meter;
 mod name;
@@ -66,6 +67,7 @@ mod pages;
 mod problem;
 mod registry;
 mod routes;
+mod search;
 mod server;
 mod submission;
 mod urls;

@@ -4,9 +4,12 @@
 //! [`RECENT_MAX`] revisions. A listener repeatedly asks for the names after the last revision that it has seen. It
 //! gets every name once and in order, or learns that it has missed some ([`Next::Missed`]) and must read the list
 //! again. There are no queues for listeners: a slow one just asks later.
+//!
+//! Any other change to the names, such as a deletion, also makes listeners read the list again. Only the store knows
+//! which name moves up to fill a page.
 
 use crate::entry::{Entry, StoredEntry};
-use crate::keys::{BY_TIME, prefix_end};
+use crate::keys::{BY_NAME, prefix_end};
 use kv_client::{Client, Error, WatchItem};
 use kv_proto::etcdserverpb::WatchCreateRequest;
 use kv_proto::mvccpb::{Event, event::EventType};
@@ -19,12 +22,14 @@ use tokio::time::sleep;
 
 /// Number of revisions that are kept for slow and reconnecting listeners.
 pub(crate) const RECENT_MAX: usize = 512;
+/// Maximum number of names in one event. An `undo` can restore thousands in one revision.
+const BATCH_MAX: usize = 20;
 /// Maximum number of listeners. Further ones get status 503.
 pub(crate) const LISTENERS_MAX: usize = 1024;
 /// Pause before a watch that has ended or failed is started again.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// The names of one revision, newest first.
+/// The names of one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Batch {
     /// The revision.
@@ -40,7 +45,7 @@ pub(crate) enum Next {
     Nothing,
     /// The names of the next revision. There may be more.
     Batch(Arc<Batch>),
-    /// Some names are no longer available here.
+    /// Some changes are not available here.
     Missed,
     /// This instance is shutting down.
     End,
@@ -89,8 +94,8 @@ impl Names {
     async fn follow_once(&self, client: &Client) -> Result<(), Error> {
         let mut watch = client
             .watch(WatchCreateRequest {
-                key: BY_TIME.into(),
-                range_end: prefix_end(BY_TIME).into(),
+                key: BY_NAME.into(),
+                range_end: prefix_end(BY_NAME).into(),
                 ..WatchCreateRequest::default()
             })
             .await?;
@@ -105,18 +110,21 @@ impl Names {
 
     /// Starts or restarts after a revision.
     pub(crate) fn begin(&self, revision: i64) {
-        self.change(|known| {
-            known.floor = Some(revision);
-            known.recent.clear();
-        });
+        self.change(|known| known.restart(revision));
     }
 
     /// Adds events. They must contain whole revisions, in order.
     pub(crate) fn take(&self, events: &[Event]) {
         self.change(|known| {
             for event in events {
-                if let Some((revision, entry)) = registration(event) {
-                    known.add(revision, entry);
+                let Some(kv) = &event.kv else { continue };
+                if known.floor.is_some_and(|floor| floor >= kv.mod_revision) {
+                    continue;
+                }
+                let is_new = event.r#type() == EventType::Put && kv.version == 1;
+                match StoredEntry::of_own_key(kv) {
+                    Some(stored) if is_new => known.add(kv.mod_revision, stored.entry),
+                    _ => known.restart(kv.mod_revision),
                 }
             }
         });
@@ -153,6 +161,12 @@ impl Names {
 }
 
 impl Known {
+    /// Makes the listeners that have not seen this revision read the list again.
+    fn restart(&mut self, revision: i64) {
+        self.floor = Some(revision);
+        self.recent.clear();
+    }
+
     fn add(&mut self, revision: i64, entry: Entry) {
         match self.recent.back_mut() {
             Some(last) if last.revision == revision => Arc::make_mut(last).entries.push(entry),
@@ -165,6 +179,13 @@ impl Known {
                 self.recent.push_back(Arc::new(Batch { revision, entries }));
             }
         }
+        if self
+            .recent
+            .back()
+            .is_some_and(|last| last.entries.len() > BATCH_MAX)
+        {
+            self.restart(revision);
+        }
         if self.recent.len() > RECENT_MAX
             && let Some(oldest) = self.recent.pop_front()
         {
@@ -173,16 +194,10 @@ impl Known {
     }
 }
 
-/// The entry that an event contains. Entries that this app did not write are skipped, as in the list.
-fn registration(event: &Event) -> Option<(i64, Entry)> {
-    let kv = event.kv.as_ref().filter(|_| event.r#type() == EventType::Put)?;
-    let stored = StoredEntry::decode(&kv.value).ok()?;
-    Some((kv.mod_revision, stored.entry))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::keys::name_key;
     use crate::name::Name;
     use chrono::DateTime;
     use kv_proto::mvccpb::KeyValue;
@@ -192,7 +207,9 @@ mod tests {
         let name = Name::parse(name).expect("a name");
         let stored = StoredEntry::new(&name, DateTime::UNIX_EPOCH, "web", 1);
         let kv = KeyValue {
+            key: name_key(name.shown()).into(),
             value: stored.encode().into(),
+            version: 1,
             mod_revision: revision,
             ..KeyValue::default()
         };
@@ -237,19 +254,33 @@ mod tests {
     }
 
     #[test]
-    fn entries_of_other_programs_are_skipped() {
-        let names = Names::default();
-        names.begin(0);
-        let mut broken = put(1, "Ada");
-        if let Some(kv) = &mut broken.kv {
-            kv.value = "nonsense".into();
-        }
+    fn after_other_changes_a_listener_reads_the_list_again() {
+        let changed = |change: fn(&mut KeyValue)| {
+            let mut event = put(2, "Ada");
+            change(event.kv.as_mut().unwrap());
+            vec![event]
+        };
         let deleted = Event {
             r#type: EventType::Delete.into(),
             ..put(2, "Ada")
         };
-        names.take(&[broken, deleted]);
-        assert_eq!(names.next(0), Next::Nothing);
+        for events in [
+            changed(|kv| kv.value = "nonsense".into()),
+            changed(|kv| kv.key = name_key("a copy").into()),
+            changed(|kv| kv.version = 2),
+            vec![put(2, "Alan"), deleted, put(2, "Barbara")],
+            (0..2 * BATCH_MAX).map(|n| put(2, &format!("n{n}"))).collect(),
+        ] {
+            let names = Names::default();
+            names.begin(1);
+            names.take(&events);
+            names.take(&[put(3, "Grace")]);
+            assert_eq!(names.next(1), Next::Missed);
+            assert_eq!(
+                read_all(&names, 2),
+                (vec![(3, "Grace".to_owned())], Next::Nothing)
+            );
+        }
     }
 
     proptest! {

@@ -171,7 +171,7 @@ fn is_shaped_by_joiners(c: char) -> bool {
 }
 
 /// Computes the key that is compared; see the module documentation.
-fn comparison_key(text: &str) -> String {
+pub(crate) fn comparison_key(text: &str) -> String {
     let folded: String = text
         .chars()
         .filter(|c| !is_joiner(*c))

@@ -5,9 +5,11 @@ use crate::assets::{ICON_PATH, script_link, style_link};
 use crate::clock::{ago, rfc3339};
 use crate::entry::Entry;
 use crate::keys::Cursor;
+use crate::list::{self, Page};
 use crate::name::Name;
 use crate::problem::Problem;
-use crate::registry::{Page, StoreError};
+use crate::registry::StoreError;
+use crate::search::search;
 use crate::submission::Submission;
 use crate::urls::{encode, fields, name_page, parse_form};
 use crate::{body, clock::Clock};
@@ -29,6 +31,8 @@ struct Shell<'a> {
     script: String,
     icon: &'static str,
     has_console: bool,
+    /// The script counts ages from here, because the visitor's clock may be wrong.
+    now: String,
 }
 
 /// The registration form: the content of its field, and the error message for it.
@@ -38,6 +42,10 @@ struct Form {
     error: Option<String>,
     /// What it continues, if it has been sent before.
     submission: Option<Submission>,
+    /// Whether the visitor came for something else, so that the field must not take the focus.
+    is_secondary: bool,
+    /// Whether the page confirms a name. Screen readers then read that with the field, since they start there.
+    has_confirmation: bool,
 }
 
 impl Form {
@@ -74,6 +82,8 @@ struct ListPage<'a> {
     is_first: bool,
     revision: i64,
     total: Option<u64>,
+    /// The same, for display.
+    count: String,
     rows: Vec<Row>,
     newer: Option<String>,
     older: Option<String>,
@@ -93,9 +103,10 @@ struct EntryPage<'a> {
     /// What was looked up.
     name: &'a str,
     exact: Option<Row>,
-    /// Longer names that begin with it.
+    /// Other names that begin with it.
     rows: Vec<Row>,
     has_more: bool,
+    revision: i64,
     form: Form,
 }
 
@@ -128,6 +139,7 @@ impl App {
             script: script_link(),
             icon: ICON_PATH,
             has_console: self.console.is_some(),
+            now: rfc3339(self.clock.now()),
         }
     }
 
@@ -189,7 +201,7 @@ async fn try_home(app: &App, uri: &Uri) -> Result<Response, Problem> {
             _ => {}
         }
     }
-    let page = app.registry.page(cursor, PAGE_LEN).await;
+    let page = list::page(&app.registry, cursor, PAGE_LEN).await;
     let Page {
         entries,
         newer,
@@ -208,11 +220,16 @@ async fn try_home(app: &App, uri: &Uri) -> Result<Response, Problem> {
     let link = |cursor: Cursor| format!("/?cursor={}", cursor.encode());
     let page = ListPage {
         shell: app.shell(),
-        form: Form::default(),
+        form: Form {
+            is_secondary: total.is_none(),
+            has_confirmation: confirmed.is_some(),
+            ..Form::default()
+        },
         confirmed,
         node,
         is_first: total.is_some(),
         revision,
+        count: grouped(total.unwrap_or(0)),
         total: total.filter(|total| *total > 0),
         rows: entries.into_iter().map(|entry| app.row(entry)).collect(),
         newer: newer.map(link),
@@ -282,23 +299,24 @@ pub(crate) async fn lookup(
 
 async fn try_lookup(app: &App, name: Result<Path<String>, PathRejection>) -> Result<Response, Problem> {
     let name = parse_name(&name.map_err(|_| Problem::BadPath)?)?;
-    let found = app
-        .registry
-        .search(&name, PAGE_LEN)
+    let found = search(&app.registry, &name, PAGE_LEN)
         .await
         .map_err(Problem::reading)?;
     let status = match found.exact {
         Some(_) => StatusCode::OK,
-        None if found.longer.is_empty() => return Err(Problem::NotRegistered(name)),
         None => StatusCode::NOT_FOUND,
     };
     let page = EntryPage {
         shell: app.shell(),
         name: name.shown(),
         exact: found.exact.map(|entry| app.row(entry)),
-        rows: found.longer.into_iter().map(|entry| app.row(entry)).collect(),
+        rows: found.others.into_iter().map(|entry| app.row(entry)).collect(),
         has_more: found.has_more,
-        form: Form::with(&name),
+        revision: found.revision,
+        form: Form {
+            is_secondary: true,
+            ..Form::with(&name)
+        },
     };
     Ok(render(status, &page))
 }
@@ -314,9 +332,9 @@ fn form_after(problem: &Problem) -> Option<Form> {
         Problem::InvalidName { typed, reason } => Some(Form {
             typed: typed.clone(),
             error: Some(sentence(&reason.to_string())),
-            submission: None,
+            ..Form::default()
         }),
-        Problem::Taken { name, .. } | Problem::NotRegistered(name) => Some(Form::with(name)),
+        Problem::Taken { name, .. } => Some(Form::with(name)),
         Problem::Store { registering, .. } => registering.as_deref().map(|(name, submission)| Form {
             submission: Some(*submission),
             ..Form::with(name)
@@ -365,10 +383,6 @@ fn words(problem: &Problem) -> (String, String) {
     match problem {
         Problem::InvalidName { .. } => ("Invalid name".to_owned(), String::new()),
         Problem::Taken { name, .. } => (format!("“{}” is taken", name.shown()), String::new()),
-        Problem::NotRegistered(name) => (
-            format!("“{}” is not registered", name.shown()),
-            "This name is still available, and no other name begins with it.".to_owned(),
-        ),
         Problem::Store {
             error: StoreError::Refused(_),
             ..
@@ -382,6 +396,14 @@ fn words(problem: &Problem) -> (String, String) {
         Problem::Busy => plain("Too busy"),
         Problem::CrossSite => plain("Request from another site"),
         _ => plain("Invalid request"),
+    }
+}
+
+/// A number with its digits in groups of three: `20,000`.
+fn grouped(number: u64) -> String {
+    match number {
+        0..1000 => number.to_string(),
+        _ => format!("{},{:03}", grouped(number / 1000), number % 1000),
     }
 }
 

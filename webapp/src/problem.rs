@@ -31,7 +31,7 @@ pub(crate) enum Problem {
     },
     /// The name is not registered.
     #[error("this name is not registered")]
-    NotRegistered(Name),
+    NotRegistered,
     /// The store did not answer, or returned an error.
     #[error("{}", store_message(.error))]
     Store {
@@ -111,7 +111,7 @@ impl Problem {
             Problem::BadCursor(_) => (StatusCode::BAD_REQUEST, "bad_cursor"),
             Problem::Body(BodyError::Broken) => (StatusCode::BAD_REQUEST, "body_broken"),
             Problem::CrossSite => (StatusCode::FORBIDDEN, "cross_site"),
-            Problem::NotRegistered(_) => (StatusCode::NOT_FOUND, "not_registered"),
+            Problem::NotRegistered => (StatusCode::NOT_FOUND, "not_registered"),
             Problem::NoSuchPage => (StatusCode::NOT_FOUND, "no_such_page"),
             Problem::MethodNotAllowed => (StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed"),
             Problem::Body(BodyError::TooSlow) => (StatusCode::REQUEST_TIMEOUT, "body_too_slow"),

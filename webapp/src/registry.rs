@@ -1,5 +1,4 @@
-//! The registry of names. Registering a name takes one transaction, a lookup one read, and a page of the list one
-//! or two.
+//! The registry of names. Registering a name takes one transaction, and finding its entry one read.
 //!
 //! Of several registrations of one name, exactly one is [`Registration::Created`], and every other one that is
 //! answered gets the entry that won. All reads are linearizable, so they see every confirmed name.
@@ -11,14 +10,14 @@
 //! won. Only an outage that outlasts [`REGISTER_TIMEOUT`] leaves [`StoreError::OutcomeUnknown`].
 
 use crate::entry::{BadEntry, Entry, StoredEntry};
-use crate::keys::{BY_NAME, BY_TIME, BY_TIME_ASC, Cursor, Position, prefix_end};
+use crate::keys::{BY_NAME, name_key};
 use crate::name::Name;
 use kv_client::{Client, Error};
 use kv_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kv_proto::etcdserverpb::request_op::Request as Op;
 use kv_proto::etcdserverpb::response_op::Response as OpResponse;
 use kv_proto::etcdserverpb::{
-    Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
+    Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse,
 };
 use kv_proto::mvccpb::KeyValue;
 use std::time::Duration;
@@ -45,31 +44,6 @@ pub(crate) enum Registration {
     },
     /// The name is taken, by this entry.
     Taken(Entry),
-}
-
-/// A page of the list, newest entries first.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Page {
-    /// At most as many as requested.
-    pub entries: Vec<Entry>,
-    /// Cursor for the next newer entries; `None` if there are none.
-    pub newer: Option<Cursor>,
-    /// Cursor for the next older entries; `None` if there are none.
-    pub older: Option<Cursor>,
-    /// Total number of names; only known on the first page.
-    pub total: Option<u64>,
-    /// The revision of the store at which the page was read.
-    pub revision: i64,
-}
-
-/// The names that begin with a text.
-#[derive(Debug)]
-pub(crate) struct Matches {
-    /// The name that is equal to the text.
-    pub exact: Option<Entry>,
-    /// The first of the others, in the order of their keys.
-    pub longer: Vec<Entry>,
-    pub has_more: bool,
 }
 
 /// Errors of the registry.
@@ -171,38 +145,6 @@ impl Registry {
         member.map_or_else(|| format!("{id:x}"), |member| member.name)
     }
 
-    /// The entry of `start`, and up to `limit` longer names that begin with it. The number of keys read depends only
-    /// on `limit`.
-    ///
-    /// # Errors
-    /// [`StoreError`], but not [`StoreError::OutcomeUnknown`].
-    pub(crate) async fn search(&self, start: &Name, limit: usize) -> Result<Matches, StoreError> {
-        let key = name_key(start);
-        let request = RangeRequest {
-            key: key.clone().into(),
-            range_end: kv_client::prefix_end(key.as_bytes()),
-            limit: at_most(limit, 1),
-            ..RangeRequest::default()
-        };
-        let answer = self.range(request).await?;
-        let (exact, longer) = match answer.kvs.as_slice() {
-            [first, rest @ ..] if first.key == key.as_bytes() => {
-                (Some(StoredEntry::decode(&first.value)?.entry), rest)
-            }
-            all => (None, all),
-        };
-        // As in the list, an entry that this app did not write must not hide the others.
-        let decoded = longer
-            .iter()
-            .take(limit)
-            .filter_map(|kv| StoredEntry::decode(&kv.value).ok());
-        Ok(Matches {
-            exact,
-            longer: decoded.map(|stored| stored.entry).collect(),
-            has_more: answer.more || longer.len() > limit,
-        })
-    }
-
     /// The entry of a name, if it is registered.
     ///
     /// # Errors
@@ -213,7 +155,7 @@ impl Registry {
 
     async fn find(&self, name: &Name) -> Result<Option<StoredEntry>, StoreError> {
         let request = RangeRequest {
-            key: name_key(name).into(),
+            key: name_key(name.shown()).into(),
             ..RangeRequest::default()
         };
         match self.range(request).await?.kvs.first() {
@@ -222,61 +164,28 @@ impl Registry {
         }
     }
 
-    /// Reads a page of at most `limit` entries, newest first. The number of keys read depends only on `limit`, not
-    /// on the position in the list.
-    ///
-    /// # Errors
-    /// [`StoreError`], but not [`StoreError::OutcomeUnknown`].
-    pub(crate) async fn page(&self, cursor: Option<Cursor>, limit: usize) -> Result<Page, StoreError> {
-        let (start, end) = match cursor {
-            None => (BY_TIME.to_owned(), prefix_end(BY_TIME)),
-            Some(Cursor::OlderThan(position)) => (after(&position.newest_first_key()), prefix_end(BY_TIME)),
-            Some(Cursor::NewerThan(position)) => match self.newer_start(position, limit).await? {
-                Some(start) => (start.newest_first_key(), position.newest_first_key()),
-                None => (BY_TIME.to_owned(), prefix_end(BY_TIME)),
-            },
-        };
-        let is_first = start == BY_TIME;
-        let request = RangeRequest {
-            key: start.into(),
-            range_end: end.into(),
-            limit: at_most(limit, 1),
-            ..RangeRequest::default()
-        };
-        let answer = self.range(request).await?;
-        let came_from_older = matches!(cursor, Some(Cursor::NewerThan(_))) && !is_first;
-        let has_older = came_from_older || answer.kvs.len() > limit;
-        let rows: Vec<_> = answer.kvs.iter().take(limit).filter_map(readable).collect();
-        let edge = |row: Option<&(Position, Entry)>| row.map(|(position, _)| *position);
-        Ok(Page {
-            newer: edge(rows.first()).filter(|_| !is_first).map(Cursor::NewerThan),
-            older: edge(rows.last()).filter(|_| has_older).map(Cursor::OlderThan),
-            total: u64::try_from(answer.count).ok().filter(|_| is_first),
-            revision: answer.header.map_or(0, |header| header.revision),
-            entries: rows.into_iter().map(|(_, entry)| entry).collect(),
-        })
-    }
-
-    /// The start of the page with the `limit` entries that are just newer than `position`. `None` if that is the
-    /// first page.
-    async fn newer_start(&self, position: Position, limit: usize) -> Result<Option<Position>, StoreError> {
-        let request = RangeRequest {
-            key: after(&position.oldest_first_key()).into(),
-            range_end: prefix_end(BY_TIME_ASC).into(),
-            limit: at_most(limit, 1),
-            keys_only: true,
-            ..RangeRequest::default()
-        };
-        let answer = self.range(request).await?;
-        if answer.kvs.len() <= limit {
-            return Ok(None);
+    /// Reads several keys at one revision, in one request. The result has one item for each key.
+    pub(crate) async fn get_all(
+        &self,
+        keys: Vec<String>,
+        revision: i64,
+    ) -> Result<Vec<Option<KeyValue>>, StoreError> {
+        if keys.is_empty() {
+            return Ok(Vec::new());
         }
-        Ok(answer
-            .kvs
-            .iter()
-            .take(limit)
-            .filter_map(|kv| Position::from_key(&kv.key))
-            .next_back())
+        let get = |key: String| RequestOp {
+            request: Some(Op::RequestRange(RangeRequest {
+                key: key.into(),
+                revision,
+                ..RangeRequest::default()
+            })),
+        };
+        let request = TxnRequest {
+            success: keys.into_iter().map(get).collect(),
+            ..TxnRequest::default()
+        };
+        let answer = self.client.txn(request).await.map_err(of_client)?;
+        Ok(answer.responses.into_iter().map(first_key).collect())
     }
 
     /// Checks that a majority of the store answers within [`CHECK_TIMEOUT`].
@@ -297,28 +206,22 @@ impl Registry {
         }
     }
 
-    async fn range(&self, request: RangeRequest) -> Result<RangeResponse, StoreError> {
+    pub(crate) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, StoreError> {
         self.client.range(request).await.map_err(of_client)
     }
 }
 
-fn name_key(name: &Name) -> String {
-    format!("{BY_NAME}{}", name.key())
-}
-
-/// The first key after `key`.
-fn after(key: &str) -> String {
-    format!("{key}\0")
-}
-
-fn at_most(limit: usize, and_more: usize) -> i64 {
-    i64::try_from(limit.saturating_add(and_more)).unwrap_or(i64::MAX)
+fn first_key(op: ResponseOp) -> Option<KeyValue> {
+    match op.response {
+        Some(OpResponse::ResponseRange(range)) => range.kvs.into_iter().next(),
+        _ => None,
+    }
 }
 
 /// The transaction that registers a name: if there is no entry, it writes one and adds it to both indexes;
 /// otherwise it reads the existing one.
 fn create_if_absent(name: &Name, stored: &StoredEntry) -> TxnRequest {
-    let key = name_key(name);
+    let key = name_key(name.shown());
     let value = bytes::Bytes::from(stored.encode());
     let position = stored.position();
     let op = |request| RequestOp {
@@ -360,10 +263,7 @@ fn outcome(ours: &StoredEntry, response: TxnResponse) -> Result<Registration, St
             node,
         });
     }
-    let earlier = match response.responses.into_iter().next().and_then(|op| op.response) {
-        Some(OpResponse::ResponseRange(range)) => range.kvs.into_iter().next(),
-        _ => None,
-    };
+    let earlier = response.responses.into_iter().next().and_then(first_key);
     // The comparison failed, so there must be an entry. Otherwise the store is faulty.
     let earlier = earlier.ok_or_else(|| {
         StoreError::Refused("the store reported that the name is taken, but returned no entry".to_owned())
@@ -379,19 +279,6 @@ fn whose(ours: &StoredEntry, found: StoredEntry, node: Option<u64>) -> Registrat
         }
     } else {
         Registration::Taken(found.entry)
-    }
-}
-
-/// Parses a row of the newest-first index. Rows that this app did not write are skipped, so that they do not break
-/// the list.
-fn readable(kv: &KeyValue) -> Option<(Position, Entry)> {
-    match (Position::from_key(&kv.key), StoredEntry::decode(&kv.value)) {
-        (Some(position), Ok(stored)) => Some((position, stored.entry)),
-        (position, stored) => {
-            let key = String::from_utf8_lossy(&kv.key);
-            tracing::warn!(%key, ?position, error = ?stored.err(), "ignored an entry that this app did not write");
-            None
-        }
     }
 }
 

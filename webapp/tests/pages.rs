@@ -76,7 +76,7 @@ async fn a_conflict_shows_the_existing_entry() {
     let (status, page) = read(other.submit("ADA").await).await;
     assert_eq!(status, 409);
     assert!(
-        page.contains("“ADA” is taken") && page.contains("was registered 2 hours ago"),
+        page.contains("“ADA” is taken") && page.contains(">2 hours ago</time>, on"),
         "{page}"
     );
     assert!(page.contains("2026-11-20T10:00:00.000Z") && page.contains("<bdi>web-1</bdi>"));
@@ -196,17 +196,123 @@ async fn the_beginning_of_a_name_finds_it() {
 }
 
 #[tokio::test]
-async fn a_lookup_reads_one_page_however_many_names_match() {
+async fn a_lookup_reads_a_few_pages_however_many_names_match() {
     let (store, web) = start().await;
     web.submit("Ada").await;
-    for count in 1..=25 {
+    for count in 1..=90 {
         web.submit(&format!("Ada {count}")).await;
         for (path, longer) in [("/names/Ada", count), ("/names/Ad", count + 1)] {
             let (_, page) = web.page(path).await;
             assert_eq!(listed(&page).len(), usize::min(longer, 20));
             assert_eq!(page.contains("Type more of the name"), longer > 20);
-            assert_eq!(store.take_ranges(), [usize::min(count + 1, 21)]);
+            let ranges = store.take_ranges();
+            assert!(
+                ranges.len() <= 4 && ranges.iter().all(|keys| *keys <= 21),
+                "{ranges:?}"
+            );
         }
+    }
+}
+
+/// Stores a name with the keys and values that every release writes. A higher number is newer.
+fn store_name(store: &Store, name: &str, id: u128) {
+    let unix_ms: u64 = 1_795_168_800_000;
+    let entry = serde_json::json!({
+        "name": name, "registered_at": "2026-11-20T10:00:00.000Z", "host": "old", "id": format!("{id:032x}")
+    });
+    let value = entry.to_string().into_bytes();
+    store.put(&format!("names/by-name/{}", name.to_lowercase()), &value);
+    store.put(&format!("names/by-time/{:016x}{:032x}", !unix_ms, !id), &value);
+    store.put(&format!("names/by-time-asc/{unix_ms:016x}{id:032x}"), b"");
+}
+
+#[tokio::test]
+async fn the_lookup_finds_names_as_people_type_them() {
+    let (_store, web) = start().await;
+    let cases = [
+        ("Ada Lovelace", "ADA L"),
+        ("Flann O\u{2019}Brien", "Flann O'B"),
+        ("Ann D'Arcy", "Ann D\u{2019}A"),
+        ("Tim O\u{b4}Neill", "tim o'n"),
+        ("\u{130}pek Demir", "ipek"),
+        ("José", "jose"),
+        ("Rene Thom", "René"),
+        ("Łukasz", "luk"),
+    ];
+    for (name, _) in cases {
+        assert_eq!(web.register(name).await.0, 201);
+    }
+    for (name, typed) in cases {
+        let request = web.request(Method::GET, "/names").query(&[("name", typed)]);
+        let response = request.send().await.unwrap();
+        let (_, page) = web.page(header(&response, "location")).await;
+        assert_eq!(listed(&page), [name.replace('\'', "&#39;")], "{typed}");
+    }
+    assert_eq!(web.register("Jose").await.0, 201, "another registration");
+}
+
+#[tokio::test]
+async fn among_many_names_a_lookup_reads_few_and_shows_the_closest_first() {
+    let (store, web) = start().await;
+    for id in 0..20_000_u128 {
+        let first = ["Ada", "Joan", "Joseph", "Zoë"][id as usize % 4];
+        store_name(&store, &format!("{first} {id}"), id);
+    }
+    store_name(&store, "José", 20_000);
+    let (_, page) = web.page("/names/jose").await;
+    assert_eq!(listed(&page)[..2], ["José", "Joseph 10"]);
+    assert!(store.take_ranges().iter().sum::<usize>() < 200);
+    assert!(web.page("/").await.1.contains("20,001 registered"));
+}
+
+#[tokio::test]
+async fn the_own_key_of_a_name_decides_whether_it_is_listed() {
+    let (store, web) = start().await;
+    for name in ["Ada", "Grace"] {
+        web.register(name).await;
+        web.clock.advance(TimeDelta::seconds(1));
+    }
+    let (key, value) = store.values("names/by-name/ada").remove(0);
+    store.delete(&key);
+    let (_, page) = web.page("/").await;
+    assert_eq!(listed(&page), ["Grace"]);
+    assert!(page.contains(">1 registered"));
+    assert_eq!(web.json("/api/names/Ada").await.0, 404);
+
+    assert_eq!(web.register("Ada").await.0, 201);
+    assert_eq!(listed(&web.page("/").await.1), ["Ada", "Grace"]);
+    store.put(&key, value.as_bytes());
+    assert_eq!(
+        listed(&web.page("/").await.1),
+        ["Grace", "Ada"],
+        "the first entry is restored"
+    );
+}
+
+#[tokio::test]
+async fn pages_are_full_in_both_directions_however_many_names_are_deleted() {
+    for step in [2_u128, 400] {
+        let (store, web) = start().await;
+        for id in 0..step * 50 {
+            store_name(&store, &format!("n{id}"), id);
+            if !id.is_multiple_of(step) {
+                store.delete(&format!("names/by-name/n{id}"));
+            }
+        }
+        let kept: Vec<String> = (0..50_u128).rev().map(|n| format!("n{}", n * step)).collect();
+        let mut page = web.page("/").await.1;
+        assert!(store.take_ranges().iter().sum::<usize>() < 300);
+        for (text, rows) in [
+            ("Older →", 0..20),
+            ("Older →", 20..40),
+            ("← Newer", 40..50),
+            ("← Newer", 20..40),
+        ] {
+            assert_eq!(listed(&page), kept[rows]);
+            page = web.page(&link(&page, text).unwrap()).await.1;
+        }
+        assert_eq!(listed(&page), kept[..20]);
+        assert!(link(&page, "← Newer").is_none());
     }
 }
 

@@ -128,6 +128,12 @@ impl Store {
         state.keys.insert(key.into(), (value.to_vec(), revision));
     }
 
+    pub fn delete(&self, key: &str) {
+        let mut state = self.state();
+        state.revision += 1;
+        assert!(state.keys.remove(key.as_bytes()).is_some(), "{key} exists");
+    }
+
     /// How many keys each range returned since the last call.
     pub fn take_ranges(&self) -> Vec<usize> {
         std::mem::take(&mut self.state().ranges)
@@ -193,7 +199,7 @@ impl State {
         };
         let kvs: Vec<_> = found
             .iter()
-            .take(limit)
+            .take(if request.count_only { 0 } else { limit })
             .map(|(key, (value, revision))| KeyValue {
                 key: (*key).clone().into(),
                 value: if request.keys_only {
