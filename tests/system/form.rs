@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kv_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use quorate_browser::Browser;
 use serde_json::json;
 
@@ -121,4 +122,66 @@ async fn without_a_quorum_the_page_explains_keeps_the_name_and_recovers() {
     assert_eq!(other.register("Alan Turing").await, Outcome::Registered);
     browser.finds("//td[.='Alan Turing']").await;
     assert_eq!(other.names().await.unwrap(), ["Alan Turing", "Ada Lovelace"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn open_pages_follow_a_deletion_and_its_reversal_and_keep_the_focus() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let (system, browser) = open().await;
+    for name in ["Ada", "Adam"] {
+        browser.finds("//input[@id='name'][@autofocus]").await;
+        browser.fill("Your name", &[("name", name)]).await;
+        confirmation(&browser, name).await;
+    }
+    for path in ["/", "/names/ad"] {
+        browser.go(&format!("{}{path}", system.site())).await;
+        browser.tab_to("Adam").await;
+        let request = DeleteRangeRequest {
+            key: "names/by-name/ada".into(),
+            prev_kv: true,
+            ..Default::default()
+        };
+        let deleted = system
+            .client()
+            .delete_range(request)
+            .await
+            .unwrap()
+            .prev_kvs
+            .remove(0);
+        browser.finds("//tbody[count(tr)=1][tr/td='Adam']").await;
+        let request = PutRequest {
+            key: deleted.key,
+            value: deleted.value,
+            ..Default::default()
+        };
+        system.client().put(request).await.unwrap();
+        browser.finds("//tbody[count(tr)=2][tr/td='Ada']").await;
+        assert_eq!(
+            browser.run("return document.activeElement.textContent").await,
+            "Adam"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wrong_clock_does_not_age_a_name_and_its_accents_stay_in_its_row() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let (system, browser) = open().await;
+    browser
+        .prepare("{ const now = Date.now; Date.now = () => now() + 4e10; }")
+        .await;
+    browser.go(&system.site()).await;
+    let name = format!("Z{}", "\u{301}\u{302}\u{303}\u{304}".repeat(15));
+    browser.fill("Your name", &[("name", name.as_str())]).await;
+    browser.finds("//td//*[@class='at'][@title]").await;
+    let age = browser
+        .run("return document.querySelector('td .ago').textContent")
+        .await;
+    assert!(!age.as_str().unwrap().contains("year"), "{age}");
+    let clip = "return getComputedStyle(document.querySelector('td.name')).clipPath";
+    assert_eq!(browser.run(clip).await, "inset(1px 0px)");
 }

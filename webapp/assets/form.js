@@ -48,6 +48,7 @@
     const hadFocus = document.activeElement === input;
     if (input) page.getElementById("name")?.form.replaceWith(input.form);
     document.title = page.title;
+    document.documentElement.dataset.now = page.documentElement.dataset.now ?? "";
     document.querySelector(".host").replaceWith(page.querySelector(".host"));
     document.getElementById("main").replaceWith(page.getElementById("main"));
     if (hadFocus) input.focus();
@@ -57,6 +58,7 @@
   /** @param {boolean} isRegistering Whether the visitor has already sent the name in the form. */
   async function recover(isRegistering) {
     for (const element of document.querySelectorAll(".with-script")) element.hidden = false;
+    if (document.activeElement === document.body) field()?.focus();
     const address = isRegistering ? "/" : location.href;
     const page = await whenAvailable(address);
     if (sent !== null) return;

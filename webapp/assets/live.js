@@ -1,87 +1,178 @@
-// Adds new names to the first page as they are registered. Without this script, they appear when the page is
-// reloaded.
+// Keeps the names on a page up to date, and shows times in the visitor's locale. Without this script, changes appear
+// when the page is reloaded.
 "use strict";
 
 (() => {
   // With this many rows, the list is loaded again, because a page can be open for days.
   const ROWS_MAX = 200;
   const RETRY_MS = 2000;
+  const REFRESH_PAUSE_MS = 1000;
+  const ANSWER_WITHIN_MS = 10_000;
   const AGES_MS = 5000;
+  // A screen reader that announced every name of a busy list could say nothing else.
+  const NEWS_PAUSE_MS = 30_000;
+  const LOCAL_TIME = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short" });
 
   let source = null;
   let timer = null;
   let after = null;
+  let isLoading = false;
+  let refreshedAt = -Infinity;
+  // Whether the list lacks new names, because making room for them would have removed the focused row.
+  let isBehind = false;
+  let clock = { server: Date.now(), steady: performance.now(), wall: Date.now() };
+  let newsAt = -Infinity;
+  let unannounced = 0;
 
-  const list = () => document.getElementById("list");
+  const main = () => document.getElementById("main");
+  const rows = () => [...main().querySelectorAll("tbody tr")];
+  const timeOf = (row) => row.querySelector("time").dateTime;
+  const linkOf = (row) => row.querySelector("a").getAttribute("href");
 
   function stop() {
     clearTimeout(timer);
-    if (source) source.close();
+    source?.close();
     source = null;
   }
 
-  function again(what) {
+  function later(what, ms) {
     stop();
-    timer = setTimeout(what, RETRY_MS);
+    timer = setTimeout(what, ms);
   }
 
   function listen() {
     stop();
     // Browsers limit the connections to a site, so hidden pages have none.
-    if (document.hidden || after === null) return;
+    if (document.hidden || after === null || isLoading) return;
     source = new EventSource("/events?after=" + encodeURIComponent(after));
     source.addEventListener("names", (event) => {
-      after = event.lastEventId;
-      show(event.data);
+      const template = document.createElement("template");
+      template.innerHTML = event.data;
+      if (add([...template.content.querySelectorAll("tr")])) after = event.lastEventId;
+      else refresh();
     });
     source.addEventListener("missed", refresh);
     // The browser reconnects after a lost connection, but not after an error response.
     source.addEventListener("error", () => {
-      if (source && source.readyState === EventSource.CLOSED) again(listen);
+      if (source?.readyState === EventSource.CLOSED) later(listen, RETRY_MS);
     });
   }
 
-  function show(rows) {
-    const body = list().querySelector("tbody");
-    if (!body || body.rows.length >= ROWS_MAX) return refresh();
-    const fragment = document.createElement("template");
-    fragment.innerHTML = rows;
+  // Puts a new name at the top of the first page. Returns false if only the server knows what to show.
+  function add([row, ...others]) {
+    const list = document.getElementById("list");
     const total = document.getElementById("total");
-    if (total) {
-      total.dataset.total = Number(total.dataset.total) + fragment.content.querySelectorAll("tr").length;
-      total.textContent = `${total.dataset.total} registered, newest first`;
-    }
-    body.prepend(fragment.content);
+    const shown = rows();
+    if (!total || !row || others.length > 0 || shown.length === 0 || timeOf(row) <= timeOf(shown[0])) return false;
+    if (shown.some((other) => linkOf(other) === linkOf(row))) return false;
+    if (shown.length < ROWS_MAX) shown[0].before(row);
+    else if (list.contains(document.activeElement)) isBehind = true;
+    else return false;
+    total.dataset.total = Number(total.dataset.total) + 1;
+    localize(list);
+    unannounced += 1;
+    announce();
+    return true;
   }
 
-  // Replaces only the list with the current one, so that the input field keeps its text.
-  async function refresh() {
-    stop();
-    try {
-      const answer = await fetch("/", { headers: { accept: "text/html" } });
-      if (!answer.ok) return again(refresh);
-      const page = new DOMParser().parseFromString(await answer.text(), "text/html");
-      list().replaceWith(document.adoptNode(page.getElementById("list")));
-      begin();
-    } catch {
-      again(refresh);
-    }
+  function refresh() {
+    if (after !== null && !isLoading) later(load, refreshedAt + REFRESH_PAUSE_MS - performance.now());
   }
 
-  function begin() {
-    after = list()?.dataset.revision ?? null;
+  async function load() {
+    isLoading = true;
+    const page = await currentPage();
+    isLoading = false;
+    refreshedAt = performance.now();
+    if (!page) return later(load, RETRY_MS);
+    setClock(page);
+    localize(page);
+    const before = rows();
+    keepingFocus(() => patch(main(), page.getElementById("main")));
+    unannounced += rows().filter((row) => !before.includes(row)).length;
+    announce();
+    isBehind = false;
+    after = main().dataset.revision;
     listen();
   }
 
-  // The server says how long ago a name was registered when it sends the page.
-  function ages() {
-    for (const time of document.querySelectorAll("time[datetime]")) {
-      const ago = time.querySelector(".ago");
-      if (ago) ago.textContent = span((Date.now() - Date.parse(time.dateTime)) / 1000);
+  // Null during an outage, and from an instance of an earlier release, which would list deleted names.
+  async function currentPage() {
+    try {
+      const answer = await fetch(location.href, { headers: { accept: "text/html" }, signal: AbortSignal.timeout(ANSWER_WITHIN_MS) });
+      const page = new DOMParser().parseFromString(await answer.text(), "text/html");
+      return page.querySelector("#main[data-revision]") ? page : null;
+    } catch {
+      return null;
     }
   }
 
-  function span(seconds) {
+  // Changes only what differs, so that typed text, the focus and a screen reader's position stay.
+  function patch(shown, fresh) {
+    if (shown.matches("form") || shown.isEqualNode(fresh)) return;
+    for (const { name, value } of fresh.attributes) shown.setAttribute(name, value);
+    if (!shown.matches("main, section, div, nav, dl, table, tbody, tr")) return shown.replaceChildren(...fresh.childNodes);
+    const unused = [...shown.children];
+    const wanted = [...fresh.children].map((child) => {
+      const at = unused.findIndex((other) => identity(other) === identity(child));
+      if (at < 0) return child;
+      const [kept] = unused.splice(at, 1);
+      patch(kept, child);
+      return kept;
+    });
+    for (const child of unused) child.remove();
+    wanted.forEach((child, at) => {
+      if (shown.children[at] !== child) shown.insertBefore(child, shown.children[at] ?? null);
+    });
+  }
+
+  function identity(element) {
+    if (element.matches("tbody tr")) return `${linkOf(element)} ${timeOf(element)}`;
+    return [element.tagName, element.id, element.className, element.rel].join();
+  }
+
+  // If the focused element disappears, the focus goes to the row in its place instead of the top of the page.
+  function keepingFocus(change) {
+    const focused = document.activeElement;
+    const at = rows().findIndex((row) => row.contains(focused));
+    change();
+    if (document.activeElement === focused) return;
+    const neighbor = at < 0 ? null : (rows()[at] ?? rows().at(-1))?.querySelector("a");
+    (focused.isConnected ? focused : (neighbor ?? main())).focus({ preventScroll: true });
+  }
+
+  function announce() {
+    if (unannounced === 0 || performance.now() - newsAt < NEWS_PAUSE_MS) return;
+    const text = `${unannounced.toLocaleString()} more ${unannounced === 1 ? "name" : "names"} in the list`;
+    document.getElementById("news")?.replaceChildren(text);
+    newsAt = performance.now();
+    unannounced = 0;
+  }
+
+  // Ages count from the server's time, because the visitor's clock may be wrong.
+  function setClock(page) {
+    const server = Date.parse(page.documentElement.dataset.now);
+    if (server) clock = { server, steady: performance.now(), wall: Date.now() };
+  }
+
+  function write(element, text) {
+    if (element.textContent !== text) element.textContent = text;
+  }
+
+  function localize(root) {
+    const now = clock.server + performance.now() - clock.steady;
+    for (const element of root.querySelectorAll(".ago, .at")) {
+      const exact = element.closest("time")?.dateTime;
+      const at = Date.parse(exact);
+      if (Number.isNaN(at)) continue;
+      if (!element.title) element.title = exact;
+      write(element, element.matches(".ago") ? age((now - at) / 1000) : LOCAL_TIME.format(at));
+    }
+    const total = root.querySelector("#total");
+    if (total) write(total, `${Number(total.dataset.total).toLocaleString()} registered, newest first`);
+  }
+
+  function age(seconds) {
     const units = [[31_536_000, "year"], [2_592_000, "month"], [86_400, "day"], [3_600, "hour"], [60, "minute"], [5, "second"]];
     const [length, unit] = units.find(([length]) => seconds >= length) ?? [];
     if (!unit) return "just now";
@@ -89,7 +180,23 @@
     return `${count} ${unit}${count === 1 ? "" : "s"} ago`;
   }
 
-  setInterval(ages, AGES_MS);
+  function tick() {
+    // The two clocks part when the computer sleeps or its clock is set. Only the server can tell which it was.
+    const drift = Date.now() - clock.wall - (performance.now() - clock.steady);
+    const hasLeftList = isBehind && !document.getElementById("list")?.contains(document.activeElement);
+    if (!document.hidden && (Math.abs(drift) > AGES_MS || hasLeftList)) refresh();
+    localize(document);
+    announce();
+  }
+
+  function begin() {
+    setClock(document);
+    localize(document);
+    after = document.querySelector("[data-revision]")?.dataset.revision ?? null;
+    listen();
+  }
+
+  setInterval(tick, AGES_MS);
   document.addEventListener("visibilitychange", listen);
   // A page that the browser restores from its back/forward cache has no connection.
   addEventListener("pageshow", (event) => event.persisted && listen());
