@@ -61,6 +61,8 @@ const ABBREVIATIONS: [(i32, &str); 20] = [
 pub(super) enum Day {
     Today,
     Yesterday,
+    /// The last day before today with this weekday.
+    Last(i8),
     /// Without a year, it is the current one. Weekdays count from 0 for Monday.
     Date {
         year: Option<i16>,
@@ -76,6 +78,10 @@ impl Day {
         match self {
             Day::Today => Some(today),
             Day::Yesterday => today.yesterday().ok(),
+            Day::Last(weekday) => {
+                let mut earlier = std::iter::successors(today.yesterday().ok(), |date| date.yesterday().ok());
+                earlier.find(|date| date.weekday().to_monday_zero_offset() == weekday)
+            }
             Day::Date {
                 year,
                 month,
@@ -101,7 +107,7 @@ pub(super) enum Mismatch {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Parts<'a> {
     pub(super) day: Day,
-    pub(super) time: Time,
+    pub(super) time: Option<Time>,
     pub(super) zone: Option<&'a str>,
     /// What follows the zone to describe it, as in `+0100 CET` or `GMT+0100 (Central European Standard Time)`.
     pub(super) zone_remark: Option<&'a str>,
@@ -113,8 +119,12 @@ pub(super) fn split(text: &str) -> Result<Parts<'_>, Mismatch> {
         Some((text, inner)) => (text, Some(inner.trim())),
         None => (text, None),
     };
-    let mut words: Vec<&str> = text.split_whitespace().flat_map(split_at_t).collect();
-    let time = take_time(&mut words);
+    let mut words: Vec<&str> = text
+        .split_whitespace()
+        .map(without_tz)
+        .flat_map(split_at_t)
+        .collect();
+    let time = take_time(&mut words).or_else(|| take_time_without_colon(&mut words));
     let (mut zones, date): (Vec<&str>, Vec<&str>) = words.into_iter().partition(|word| is_zone(word));
     // In `UTC +1`, the name only introduces the offset.
     if matches!(zones[..], [name, offset] if is_utc(name) && offset.starts_with(['+', '-'])) {
@@ -126,10 +136,40 @@ pub(super) fn split(text: &str) -> Result<Parts<'_>, Mismatch> {
     }
     Ok(Parts {
         day: day(&date)?,
-        time: time.unwrap_or(Time::midnight()),
+        time,
         zone: zones.first().copied(),
         zone_remark: zones.get(1).copied(),
     })
+}
+
+/// The zone in `TZ="Europe/Berlin"`, which is how GNU `date` takes one.
+fn without_tz(word: &str) -> &str {
+    word.strip_prefix("TZ=")
+        .map_or(word, |zone| zone.trim_matches('"'))
+}
+
+/// Removes `1430` or `14` after a date such as `2026-03-01`. Anywhere else, it could be a year or a day.
+fn take_time_without_colon(words: &mut Vec<&str>) -> Option<Time> {
+    let [date, digits, ..] = words[..] else {
+        return None;
+    };
+    date.parse::<Date>().ok()?;
+    let time = match digits.len() {
+        2 => time_of_day(&format!("{digits}:00"), None)?,
+        4 if is_number(digits) => time_of_day(&format!("{}:{}", &digits[..2], &digits[2..]), None)?,
+        _ => return None,
+    };
+    words.remove(1);
+    Some(time)
+}
+
+/// Separates the fields of `01Mar2026`.
+fn split_at_month(field: &str) -> Vec<&str> {
+    let name = field.trim_matches(is_digit);
+    match field.split_once(name).filter(|_| month_named(name).is_some()) {
+        Some((day, year)) => vec![day, name, year],
+        None => vec![field],
+    }
 }
 
 /// Separates the date and the time of ISO 8601.
@@ -197,7 +237,10 @@ fn time_of_day(text: &str, half: Option<i8>) -> Option<Time> {
 /// A date begins with its year or names its month, because `01/03/2026` is in January for some and in March for others.
 fn day(words: &[&str]) -> Result<Day, Mismatch> {
     let pieces = words.iter().flat_map(|word| word.split(['-', '/', '.', ',']));
-    let mut fields: Vec<&str> = pieces.filter(|field| !field.is_empty()).collect();
+    let mut fields: Vec<&str> = pieces
+        .flat_map(split_at_month)
+        .filter(|field| !field.is_empty())
+        .collect();
     let weekday = fields.first().and_then(|name| position(&WEEKDAYS, name));
     if weekday.is_some() {
         fields.remove(0);
@@ -206,17 +249,24 @@ fn day(words: &[&str]) -> Result<Day, Mismatch> {
         [] if words.is_empty() => return Ok(Day::Today),
         [word] if weekday.is_none() && word.eq_ignore_ascii_case("today") => return Ok(Day::Today),
         [word] if weekday.is_none() && word.eq_ignore_ascii_case("yesterday") => return Ok(Day::Yesterday),
+        [last, name] if weekday.is_none() && last.eq_ignore_ascii_case("last") => {
+            return position(&WEEKDAYS, name).map(Day::Last).ok_or(Mismatch::Unknown);
+        }
         [all] if all.len() == 8 && is_number(all) => (Some(&all[..4]), small_number(&all[4..6]), &all[6..]),
         [year, month, day] if is_year(year) => (Some(year), small_number(month).or(month_named(month)), day),
         [_, _, _] if fields.iter().all(|field| is_number(field)) => return Err(Mismatch::OrderOfDate),
         [day, month, year] if is_number(day) && is_year(year) => (Some(year), month_named(month), day),
+        // Old headers of HTTP and mail have a year of two digits. The weekday confirms which number it is.
+        [day, month, year] if weekday.is_some() && is_number(day) && small_number(year).is_some() => {
+            (Some(year), month_named(month), day)
+        }
         [month, day, year] if is_year(year) => (Some(year), month_named(month), day),
         [day, month] if is_number(day) => (None, month_named(month), day),
         [month, day] => (None, month_named(month), day),
         _ => return Err(Mismatch::Unknown),
     };
     let (month, day) = month.zip(small_number(day)).ok_or(Mismatch::Unknown)?;
-    let year = year.and_then(|year| year.parse().ok());
+    let year = year.and_then(|year| Some(year.parse::<i16>().ok()? + if is_year(year) { 0 } else { 2000 }));
     Ok(Day::Date {
         year,
         month,

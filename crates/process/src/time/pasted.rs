@@ -134,10 +134,17 @@ fn absolute(text: &str, now: Timestamp, local: Option<&TimeZone>) -> Result<Time
     })?;
     let date_here = |time: Timestamp| local.unwrap_or(&TimeZone::UTC).to_datetime(time).date();
     let zone = parts.zone.and_then(time_zone);
-    let today = zone.map_or(date_here(now), |zone| zone.to_datetime(now).date());
+    let on_clock = zone.as_ref().or(local).unwrap_or(&TimeZone::UTC).to_datetime(now);
+    let today = on_clock.date();
+    // As for GNU `date`, `yesterday` alone is this time of day, and a date alone is its midnight.
+    let is_relative = matches!(parts.day, Day::Today | Day::Yesterday);
+    let time_of_day = parts
+        .time
+        .or(is_relative.then_some(on_clock.time()))
+        .unwrap_or_default();
     let on = |day: Day| {
         let date = day.date(today).ok_or(Refusal::Unknown)?;
-        moment(&parts, date.to_datetime(parts.time), local)
+        moment(&parts, date.to_datetime(time_of_day), local)
     };
     let time = on(parts.day)?;
     match parts.day {
@@ -254,6 +261,10 @@ mod tests {
             "Sun, 1 Mar 2026 21:30:00 +0800 (CST)",
             "01-Mar-2026 19:00 UTC +5:30",
             "20260301 1:30pm utc",
+            "Sunday, 01-Mar-26 13:30:00 GMT",
+            "01MAR2026 13:30 UTC",
+            "2026-03-01 1330 UTC",
+            "TZ=\"Europe/Berlin\" 2026-03-01 14:30",
         ] {
             for zone in [None, Some(BERLIN), Some("EST5")] {
                 assert_eq!(
@@ -301,6 +312,21 @@ mod tests {
             read_in(Some("UTC-8"), "2026-03-01 13:30 UTC"),
             at("2026-03-01T13:30:00Z")
         );
+    }
+
+    #[test]
+    fn days_that_count_from_today() {
+        let on_monday = |text| {
+            read(
+                text,
+                "2026-03-02T09:15:00Z".parse().unwrap(),
+                Some(&TimeZone::UTC),
+            )
+        };
+        assert_eq!(on_monday("today"), at("2026-03-02T09:15:00Z"));
+        assert_eq!(on_monday("yesterday"), at("2026-03-01T09:15:00Z"));
+        assert_eq!(on_monday("last friday 14:30"), at("2026-02-27T14:30:00Z"));
+        assert_eq!(on_monday("last monday 14:30"), at("2026-02-23T14:30:00Z"));
     }
 
     #[test]
