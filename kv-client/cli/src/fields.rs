@@ -127,8 +127,6 @@ impl Fields {
 
     /// One endpoint's status.
     pub(super) fn status(self, endpoint: &str, answer: &StatusResponse) -> Fields {
-        let downgrade = answer.downgrade_info.as_ref();
-        let target_version = downgrade.map_or("", |info| info.target_version.as_str());
         self.header(answer.header.as_ref())
             .quoted("Version", answer.version.as_bytes())
             .quoted("StorageVersion", answer.storage_version.as_bytes())
@@ -142,8 +140,9 @@ impl Fields {
             .plain("RaftAppliedIndex", answer.raft_applied_index)
             .plain("Errors", format_args!("[{}]", answer.errors.join(" ")))
             .quoted("Endpoint", endpoint.as_bytes())
-            .quoted("DowngradeTargetVersion", target_version.as_bytes())
-            .plain("DowngradeEnabled", downgrade.is_some_and(|info| info.enabled))
+            // Quorate has no downgrade mode, so its nodes always send these values, and the response type has no such field.
+            .quoted("DowngradeTargetVersion", b"")
+            .plain("DowngradeEnabled", false)
             .end()
     }
 
