@@ -22,6 +22,11 @@ pub(super) struct Report {
 }
 
 impl Report {
+    /// Whether the probe of a voter has succeeded within `limit`.
+    pub(super) fn reaches(&self, id: u64, limit: Duration) -> bool {
+        self.probes.get(&id).is_some_and(|took| *took <= limit)
+    }
+
     /// Whether the voter does not reach the leader, but does reach enough others within `limit` to elect one of them.
     pub(super) fn reaches_majority_without(&self, leader: u64, voters: usize, limit: Duration) -> bool {
         let near = self.probes.values().filter(|took| **took <= limit).count();
@@ -162,7 +167,7 @@ impl Connectivity {
     fn are_linked(&self, one: u64, other: u64, limit: Duration) -> bool {
         let reaches = |from, to| {
             let report = self.reports.get(&from);
-            report.is_none_or(|report| report.probes.get(&to).is_some_and(|took| *took <= limit))
+            report.is_none_or(|report| report.reaches(to, limit))
         };
         one == other || (reaches(one, other) && reaches(other, one))
     }

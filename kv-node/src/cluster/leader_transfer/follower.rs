@@ -22,7 +22,8 @@ impl LeaderTransfer {
         let mut request = ProbeRequest::of(Check::Small, deadlines.tick());
         let mut busy_until = Instant::now();
         let mut health = self.0.health.subscribe();
-        while health.wait_for(|own| own.misses_leader).await.is_ok() {
+        let mut is_distrusted = false;
+        while is_distrusted || health.wait_for(|own| own.misses_leader).await.is_ok() {
             let leader = self.0.raft.server_metrics().borrow_watched().vote.leader_id;
             let voters: BTreeSet<u64> = self.0.raft.voter_ids().collect();
             *self.0.unreached.lock() = &voters - &[self.own_id(), leader.voted_for].into();
@@ -32,9 +33,13 @@ impl LeaderTransfer {
             if report.probes.len() + 1 == voters.len() {
                 busy_until = Instant::now() + deadlines.tick() * limits::FALSE_ALARM;
             }
-            if report.health.misses_leader
-                && report.reaches_majority_without(leader.voted_for, voters.len(), request.limit)
-            {
+            // After a short fault, this node would otherwise help to replace the leader if another follower has one.
+            if is_distrusted && report.reaches(leader.voted_for, request.limit) {
+                heard.trust(leader);
+            }
+            is_distrusted = report.health.misses_leader
+                && report.reaches_majority_without(leader.voted_for, voters.len(), request.limit);
+            if is_distrusted {
                 tracing::debug!("this member does not reach its leader");
                 // The leader counts as lost until after the next probe.
                 heard.distrust(leader, 3 * request.limit, request.limit / 2);

@@ -167,6 +167,14 @@ impl LeaderContact {
         }
     }
 
+    /// Ends [`LeaderContact::distrust`] early, if it applies to this leader.
+    pub(crate) fn trust(&self, leader: LeaderIdOf<TypeConfig>) {
+        self.0
+            .lock()
+            .distrust
+            .take_if(|distrust| distrust.leader == leader);
+    }
+
     /// Whether a member is a present or former leader that [`LeaderContact::distrust`] still applies to.
     pub(crate) fn is_distrusted(&self, id: u64) -> bool {
         let mut state = self.0.lock();
