@@ -273,7 +273,7 @@ async fn killed_replicas_on_a_shared_volume_keep_their_members() {
     }
     // A node serves clients only after it has announced its name.
     for i in 0..3 {
-        hosts.ask(i, "get greeting").await;
+        hosts.ask(i, "put greeting hello").await;
     }
     let report = eventually("a finding about the other two", WITHIN, || async {
         let report = hosts.status(0);
