@@ -16,7 +16,7 @@ use super::{
     lines::{self, INPUT_BYTES_MAX, SharedStdin},
     output::{self, RangeView, print},
     program::NODE_PROGRAM,
-    range_warning::warn_of_ranges,
+    range_warning::{warn_of_range, warn_of_ranges},
     rights::Needs,
     script, text,
 };
@@ -143,7 +143,7 @@ impl Session {
 
     pub(super) async fn del(&self, args: &DelArgs, is_range_meant: bool) -> Outcome {
         if args.has_range_end() && !is_range_meant {
-            self.warn_of_range(&args.request()).await;
+            warn_of_range(&self.client, &args.request()).await;
         }
         let answer = self.client.delete_range(args.request()).await?;
         let forms = Forms::new(

@@ -4,34 +4,33 @@
 
 use std::{io::IsTerminal, time::Duration};
 
+use kv_client::Client;
 use kv_process::{errln, words::count};
 use kv_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 
-use crate::{commands::Session, text::quoted};
+use crate::text::quoted;
 
 /// Long enough to read the warning and press Ctrl-C.
 const PAUSE: Duration = Duration::from_secs(4);
 
-impl Session {
-    /// Says how many keys the range has. In a terminal, it then leaves time to cancel.
-    pub(crate) async fn warn_of_range(&self, deletion: &DeleteRangeRequest) {
-        let keys = self.count_keys(deletion).await;
-        warn(deletion, keys);
-        if keys != Some(0) {
-            pause().await;
-        }
+/// Says how many keys the range has. In a terminal, it then leaves time to cancel.
+pub(crate) async fn warn_of_range(client: &Client, deletion: &DeleteRangeRequest) {
+    let keys = count_keys(client, deletion).await;
+    warn(deletion, keys);
+    if keys != Some(0) {
+        pause().await;
     }
+}
 
-    /// A failure must not prevent the deletion: the user may have permission to write these keys, but not to read them.
-    async fn count_keys(&self, deletion: &DeleteRangeRequest) -> Option<usize> {
-        let request = RangeRequest {
-            key: deletion.key.clone(),
-            range_end: deletion.range_end.clone(),
-            count_only: true,
-            ..RangeRequest::default()
-        };
-        usize::try_from(self.client.range(request).await.ok()?.count).ok()
-    }
+/// A failure must not prevent the deletion: the user may have permission to write these keys, but not to read them.
+async fn count_keys(client: &Client, deletion: &DeleteRangeRequest) -> Option<usize> {
+    let request = RangeRequest {
+        key: deletion.key.clone(),
+        range_end: deletion.range_end.clone(),
+        count_only: true,
+        ..RangeRequest::default()
+    };
+    usize::try_from(client.range(request).await.ok()?.count).ok()
 }
 
 /// The same for a transaction, without numbers: it stays a single request, as in etcdctl.
