@@ -17,12 +17,10 @@ use super::{
     messages::{Asker, StateResponse},
     problems::{Code, Finding},
 };
-use crate::telemetry::findings as metrics;
+use crate::{consensus::health::limits, telemetry::findings as metrics};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 const ASKING_INTERVAL: Duration = Duration::from_secs(60);
-/// A finding is published if it is still there after this time. So an election or a restart causes none.
-const CONFIRMED_AFTER: Duration = Duration::from_secs(2);
 
 /// What tells findings apart: the code, and the name of a culprit or nothing.
 type Key = (Code, String);
@@ -51,7 +49,7 @@ impl Overview {
             sleep(if published.new.is_empty() {
                 INTERVAL
             } else {
-                CONFIRMED_AFTER
+                limits::FINDING_CONFIRMED
             })
             .await;
             let own = self.observe();

@@ -22,13 +22,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::rules::{Peer, Refusal, Roster, quorum};
-use crate::format::types::MemberRole;
-
-/// A member that returned with a new ID replaces its former self once that has been silent for this long. A live
-/// member under load does not pause for so long.
-const RETURNED_AFTER: Duration = Duration::from_secs(5);
-/// If silent members are never removed, one that has been silent for this long no longer delays the replacement of others.
-const ABSENCE: Duration = Duration::from_secs(600);
+use crate::{consensus::health::limits, format::types::MemberRole};
 
 /// The settings for automatic membership changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,7 +115,7 @@ impl Roster {
     /// How long a member must be silent before it is removed; `None` if silent members are never removed.
     pub(crate) fn due_after(&self, id: u64) -> Option<Duration> {
         if self.has_returned(id) {
-            return Some(RETURNED_AFTER);
+            return Some(limits::REPLACED_MEMBER_SILENCE);
         }
         self.policy.reap_after
     }
@@ -145,7 +139,7 @@ impl Roster {
             return Ok(Action::Remove { id });
         }
         let waited_for = |(other, peer): (&u64, &Peer)| {
-            let is_absent = || peer.failed_for() >= self.due_after(*other).unwrap_or(ABSENCE);
+            let is_absent = || peer.failed_for() >= self.due_after(*other).unwrap_or(limits::MEMBER_ABSENCE);
             *other != id && peer.votes && !peer.works() && !is_absent()
         };
         if self.peers.iter().any(waited_for) || self.failure_tolerance() < 0 {

@@ -47,6 +47,7 @@ use tokio::{
 
 use super::control::{ChangeAnswer, ControlClient, MemberAnswer, MemberRequest, Members, Speaks};
 use crate::{
+    consensus::health::limits,
     consensus::raft::roles::Roles,
     consensus::raft::{
         Raft,
@@ -64,10 +65,6 @@ use rules::{Change, Peer, Roster};
 
 pub(crate) use announce::{Announced, Refused};
 
-/// A member whose log is more than this many entries behind the leader's has not caught up, however recent they are.
-const CAUGHT_UP_ENTRIES: u64 = 1000;
-/// The shortest [`Membership::answered_within`].
-const ANSWERED_WITHIN_MIN: Duration = Duration::from_millis(600);
 /// How long a joining node waits for a live member with its name or address to stop responding. After a node has
 /// lost its data, that member is its former self.
 const NAMESAKE_SILENT_WITHIN: Duration = Duration::from_secs(2);
@@ -233,7 +230,7 @@ impl Membership {
                     urls = member.peer_urls.join(","),
                 ));
             }
-            tokio::time::sleep(ANSWERED_WITHIN_MIN / 4).await;
+            tokio::time::sleep(self.leadership.tick()).await;
         }
     }
 
@@ -342,7 +339,7 @@ impl Membership {
     /// A member that has not responded for longer may be dead. The last response of a live one is up to a heartbeat
     /// interval and a round trip old, and both may be as long as the election timeout allows.
     fn answered_within(&self) -> Duration {
-        ANSWERED_WITHIN_MIN.max(self.leadership.election() * 3 / 5)
+        self.leadership.tick() * limits::FOLLOWER_SILENCE
     }
 
     /// The members as this leader sees them.
@@ -360,7 +357,7 @@ impl Membership {
             let (is_own, progress) = (*id == metrics.id, health.progress(*id));
             let keeps_up = matched(&metrics, *id).is_some_and(|matched| {
                 let is_recent = progress.is_none_or(|seen| seen.keeps_up(now, Some(matched), tick));
-                matched >= last || (last - matched <= CAUGHT_UP_ENTRIES && is_recent)
+                matched >= last || (last - matched <= limits::CAUGHT_UP_ENTRIES && is_recent)
             });
             let stalled_for = progress.and_then(|progress| progress.stalled_for(tick));
             let peer = Peer {

@@ -1,22 +1,10 @@
 //! How long writes wait for a disk. Has no I/O and no clock.
-//!
-//! The limits in this module describe disks, so they do not depend on the election timeout.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::streak;
-
-/// A disk is slow after this many long waits, if they exceed the time of its quick writes by [`SLOW_EXCESS`].
-const SLOW_WAITS: u32 = 3;
-const SLOW_EXCESS: Duration = Duration::from_secs(2);
-/// The excess is capped, so that a busy disk that becomes quick again counts as quick after a few seconds.
-const EXCESS_MAX: Duration = Duration::from_secs(5);
-/// Long waits are forgotten at the first quick write after this time.
-const RESET_AT_WRITE: Duration = Duration::from_secs(5);
-/// Long waits are forgotten after this time if nothing is written.
-const RESET_WHEN_IDLE: Duration = Duration::from_secs(60);
+use super::{limits, streak};
 
 /// What is wrong with a disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,21 +42,11 @@ pub(super) struct DiskProgress {
 }
 
 impl DiskProgress {
-    pub(super) fn of_log(tick: Duration) -> DiskProgress {
+    pub(super) fn new(tick: Duration, slow: Duration, stalled: Duration) -> DiskProgress {
         DiskProgress {
             tick,
-            slow: Duration::from_millis(200),
-            stalled: Duration::from_secs(3),
-            ..DiskProgress::default()
-        }
-    }
-
-    /// The store has longer limits, because its batches are larger, and no client waits for them.
-    pub(super) fn of_store(tick: Duration) -> DiskProgress {
-        DiskProgress {
-            tick,
-            slow: Duration::from_secs(1),
-            stalled: Duration::from_secs(6),
+            slow,
+            stalled,
             ..DiskProgress::default()
         }
     }
@@ -82,13 +60,13 @@ impl DiskProgress {
             return;
         }
         let reset_after = if has_written {
-            RESET_AT_WRITE
+            limits::DISK_RESET
         } else {
-            RESET_WHEN_IDLE
+            limits::IDLE_DISK_RESET
         };
         // One tick can fall into the quickest write.
         if waited >= self.slow.max(2 * self.tick) {
-            self.excess = EXCESS_MAX.min(self.excess + waited);
+            self.excess = limits::DISK_EXCESS_MAX.min(self.excess + waited);
             self.long_waits = self.long_waits.saturating_add(1);
             self.last_long_wait = waited;
             self.since_long_wait = Duration::ZERO;
@@ -108,7 +86,7 @@ impl DiskProgress {
     }
 
     pub(super) fn waits(&self) -> Waits {
-        let is_slow = self.long_waits >= SLOW_WAITS && self.excess >= SLOW_EXCESS;
+        let is_slow = self.long_waits >= limits::DISK_SLOW_WAITS && self.excess >= limits::DISK_SLOW_EXCESS;
         let usual = is_slow.then_some(self.last_long_wait);
         let waiting = self.tick * self.stalled_ticks;
         let is_stalled = waiting >= self.stalled.max(2 * usual.unwrap_or_default());
@@ -125,7 +103,11 @@ mod tests {
 
     /// The state of a log after these ticks: `w` is a write that ended, `-` one that waits, and `.` no work.
     fn after(ticks: &str) -> (Option<u64>, Option<u64>) {
-        let mut disk = DiskProgress::of_log(Duration::from_millis(100));
+        let mut disk = DiskProgress::new(
+            Duration::from_millis(100),
+            limits::LOG_DISK_SLOW,
+            limits::LOG_DISK_STALL,
+        );
         let mut writes = Writes::default();
         for tick in ticks.chars() {
             writes.done += u64::from(tick == 'w');

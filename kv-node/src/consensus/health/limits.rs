@@ -1,4 +1,9 @@
-//! The limits that health is compared with, in ticks. `docs/operating/timeouts.md` has a table that is generated from them.
+//! The limits that health is compared with. The tables in `docs/operating/timeouts.md` are generated from them.
+//!
+//! The limits that decide who leads and who serves are counted in ticks, and so grow with the election timeout. The others are fixed: a disk is
+//! no slower in a cluster with distant members, and its operator should not wait longer for a finding.
+
+use std::time::Duration;
 
 /// Ticks per election timeout.
 pub(crate) const ELECTION: u32 = 10;
@@ -10,6 +15,16 @@ macro_rules! limits {
 
         #[cfg(test)]
         const ALL: &[(u32, &str)] = &[$(($name, $meaning)),*];
+    };
+}
+
+/// Declares limits that do not depend on the election timeout. The unit is for the manual.
+macro_rules! fixed_limits {
+    ($(#[doc = $meaning:literal] $name:ident: $type:ty = $value:expr $(, $unit:literal)?;)*) => {
+        $(#[doc = $meaning] pub(crate) const $name: $type = $value;)*
+
+        #[cfg(test)]
+        const FIXED: &[(&dyn std::fmt::Debug, &str, &str)] = &[$((&$name, concat!($($unit)?), $meaning)),*];
     };
 }
 
@@ -38,6 +53,8 @@ limits! {
     /// A member that has applied no committed entry is not ready, and is left behind if it follows a leader.
     APPLY_STALL = 10 * ELECTION;
 
+    /// For autopilot, a follower that has answered no heartbeat is unreachable.
+    FOLLOWER_SILENCE = ELECTION * 3 / 5;
     /// For autopilot, a follower keeps up if it has all that the leader had this long ago.
     FOLLOWER_LAG = 2 * ELECTION;
     /// For autopilot, a follower that responds, but has stored none of its missing entries, is stalled.
@@ -60,9 +77,9 @@ limits! {
     /// For this long after overdue work turned out to have no cause in the links, it takes more evidence to replace the leader.
     FALSE_ALARM = 20 * ELECTION;
 
-    /// Leases wait this long with expiring while a new fault may lead to a leader transfer.
+    /// Lease expiry is postponed for this long while a new fault may lead to a leader transfer.
     EXPIRY_DELAY = 3 * ELECTION;
-    /// The shortest interval between two such delays of leases.
+    /// The shortest interval between two postponements of lease expiry.
     EXPIRY_DELAY_INTERVAL = 10 * ELECTION;
 
     /// A voter's priority counts once it has been healthy and caught up for this long.
@@ -75,7 +92,101 @@ limits! {
     COOLDOWN_MAX = 16 * COOLDOWN;
 }
 
+fixed_limits! {
+    /// A write to the log is slow.
+    LOG_DISK_SLOW: Duration = Duration::from_millis(200);
+    /// The log's disk is reported as stalled.
+    LOG_DISK_STALL: Duration = Duration::from_secs(3);
+    /// A write to the store is slow. The store writes larger batches than the log, and no client waits for them.
+    STORE_DISK_SLOW: Duration = Duration::from_secs(1);
+    /// The store's disk is reported as stalled.
+    STORE_DISK_STALL: Duration = Duration::from_secs(6);
+    /// The interval between the probes of a healthy link.
+    LINK_INTERVAL: Duration = Duration::from_secs(5);
+    /// A failing link is reported. A shorter failure may be a restart.
+    LINK_FAILING_MIN: Duration = Duration::from_secs(4);
+    /// A member that has been silent or running for less time may only be starting.
+    STARTUP_MS: u64 = 5_000, "ms";
+    /// An archive or a standby cluster is reported as lagging.
+    COPY_LAG_MS: u64 = 10_000, "ms";
+    /// A larger difference between two clocks is reported, as in etcd.
+    CLOCK_OFFSET_MS_MAX: u64 = 1_000, "ms";
+    /// A member with more committed entries left to apply is not ready.
+    UNAPPLIED_ENTRIES_MAX: u64 = 5000;
+    /// For autopilot, a follower that lacks more entries has not caught up.
+    CAUGHT_UP_ENTRIES: u64 = 1000;
+    /// A history of this many revisions is reported if it has more than two for each key.
+    REVISIONS_MAX: u64 = 100_000;
+    /// Fewer free inodes are reported. A node has a few dozen files, and a snapshot needs as many again.
+    FREE_INODES_MIN: u64 = 200;
+    /// A store that uses this share of its quota is reported.
+    QUOTA_PERCENT_MAX: u64 = 80, "%";
+    /// A member that uses this share of its memory limit is reported.
+    MEMORY_PERCENT_MAX: u64 = 90, "%";
+    /// A member that its CPU limit throttles this much is reported.
+    THROTTLED_PERCENT_MAX: u64 = 25, "%";
+}
+
+// The remaining limits filter out noise, and are too detailed for the manual.
+
+/// A disk is slow after this many long waits, if they exceed the time of its quick writes by [`DISK_SLOW_EXCESS`].
+pub(crate) const DISK_SLOW_WAITS: u32 = 3;
+pub(crate) const DISK_SLOW_EXCESS: Duration = Duration::from_secs(2);
+/// The cap of a disk's excess, so that a disk that has recovered counts as healthy after a few seconds.
+pub(crate) const DISK_EXCESS_MAX: Duration = Duration::from_secs(5);
+/// A disk's long waits are forgotten at the first quick write after this time.
+pub(crate) const DISK_RESET: Duration = Duration::from_secs(5);
+/// A disk's long waits are forgotten after this time if nothing is written.
+pub(crate) const IDLE_DISK_RESET: Duration = Duration::from_secs(60);
+
+/// The interval between the probes of a link while an operator waits for the result.
+pub(crate) const WATCHED_LINK_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval between the probes of a link after a failure.
+pub(crate) const FAILED_LINK_INTERVAL: Duration = Duration::from_secs(1);
+/// After this long, two failed probes of any kind make a link faulty, because each probe of a congested link takes seconds.
+pub(crate) const LINK_FAILING_MAX: Duration = Duration::from_secs(6);
+/// This many consecutive failed probes of any kind make a link faulty.
+pub(crate) const LINK_FAILURES: u32 = 4;
+/// A link loses packets once this many of the last eight probes have waited for a retransmission.
+pub(crate) const LINK_LOSSES: u32 = 3;
+/// If a small probe takes this much longer than usual, the link may have a low bandwidth.
+pub(crate) const BANDWIDTH_DELAY: Duration = Duration::from_millis(15);
+/// A lost packet delays a probe by about this much, or by a second if it opens the connection.
+pub(crate) const RETRANSMISSION_DELAY: Duration = Duration::from_millis(180);
+/// A healthy machine retransmits a smaller share of its TCP segments.
+pub(crate) const RESENT_PERCENT_MIN: u64 = 3;
+
+/// A finding is published if it lasts this long, so that an election or a restart causes none.
+pub(crate) const FINDING_CONFIRMED: Duration = Duration::from_secs(2);
+/// If a member has run for less time, the reports of the others describe its previous process.
+pub(crate) const RESTARTED_MS: u64 = 3_000;
+/// The finding about a link waits this long for the probes of other links, which may show that a member is the cause.
+pub(crate) const LINK_PENDING_MS: u64 = 9_000;
+/// Within this time after a fault has ended, the probes of all links succeed again.
+pub(crate) const LINK_RECOVERY_MS: u64 = 3_000;
+/// A member counts as running if one of its probes has arrived within this time.
+pub(crate) const PROBE_RECEIVED_MS: u64 = 10_000;
+/// The reports of different members may be this far apart.
+pub(crate) const REPORT_SKEW_MS: u64 = 500;
+
+/// A node that returns with a new ID replaces its former member after this silence. A live member does not pause for so long.
+pub(crate) const REPLACED_MEMBER_SILENCE: Duration = Duration::from_secs(5);
+/// If silent members are never removed, one that has been silent for this long no longer delays the replacement of others.
+pub(crate) const MEMBER_ABSENCE: Duration = Duration::from_secs(600);
+
 const _: () = {
+    assert!(
+        DISK_SLOW_EXCESS.as_millis() <= DISK_EXCESS_MAX.as_millis(),
+        "a disk can be found slow"
+    );
+    assert!(
+        LINK_INTERVAL.as_millis() + LINK_FAILING_MIN.as_millis() <= LINK_PENDING_MS as u128,
+        "the other links of a failed member are found faulty before a single link is reported"
+    );
+    assert!(
+        LINK_INTERVAL.as_millis() < PROBE_RECEIVED_MS as u128,
+        "a member counts as running between its probes"
+    );
     assert!(
         CONFIRMED <= PROBE,
         "a fault is confirmed by the time that its probe has failed"
@@ -115,15 +226,20 @@ mod tests {
     use super::*;
 
     const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operating/timeouts.md");
+    const FIXED_HEAD: &str = "\n## Fixed limits\n\n| value | limit |\n| --- | --- |\n";
     const HEAD: &str = "| election timeouts | limit |\n| --- | --- |\n";
 
-    /// The table ends the page. With `QUORATE_REFERENCE_WRITE` set, this test writes it.
+    /// The tables end the page. With `QUORATE_REFERENCE_WRITE` set, this test writes them.
     #[test]
     fn the_manual_lists_the_limits() {
         let row = |(ticks, meaning): &(u32, &str)| {
             format!("| {} |{meaning} |\n", f64::from(*ticks) / f64::from(ELECTION))
         };
-        let rows: String = ALL.iter().map(row).collect();
+        let mut rows: String = ALL.iter().map(row).collect();
+        rows += FIXED_HEAD;
+        for (value, unit, meaning) in FIXED {
+            rows += &format!("| {value:?}{unit} |{meaning} |\n");
+        }
         let page = fs::read_to_string(PAGE).unwrap();
         let (text, listed) = page.split_once(HEAD).unwrap();
         if env::var_os("QUORATE_REFERENCE_WRITE").is_some() {

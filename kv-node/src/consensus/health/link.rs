@@ -1,26 +1,12 @@
 //! The state of the link to one member, from a series of probes. Has no I/O and no clock.
-//!
-//! The times in this module decide how long an operator waits for a finding, so they do not depend on the election timeout.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// The interval between the probes of a healthy link.
-pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
-/// The interval while somebody waits for the result.
-const HURRIED_INTERVAL: Duration = Duration::from_secs(2);
-/// The interval after a failure.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// A shorter failure may be a restart, or a moment of load.
-const FAILING_MIN: Duration = Duration::from_secs(4);
-/// After this long, two failures suffice, and they need not be of one kind. Each probe of a congested link takes seconds.
-const FAILING_MAX: Duration = Duration::from_secs(6);
-/// After this many failures in a row, they need not be of one kind.
-const FAILURES_MAX: u32 = 4;
-/// A link loses packets once this many of the last eight probes have waited for a retransmission.
-const LOSSES_MIN: u32 = 3;
+use super::limits;
+
 /// The last four probes in `LinkProgress::losses`. A link has recovered once none of them has waited for a retransmission.
 const RECENT: u8 = 0b1111;
 
@@ -111,11 +97,11 @@ impl LinkProgress {
     pub(crate) fn due(&self, is_hurried: bool) -> Option<Instant> {
         let interval = match self.state {
             // These probes are large, and so a burden on the link.
-            LinkState::Faulty(Fault::LowBandwidth) => INTERVAL,
-            LinkState::Faulty(_) | LinkState::Unsure => RETRY_INTERVAL,
-            LinkState::Healthy if self.latest.is_delayed => RETRY_INTERVAL,
-            LinkState::Healthy if is_hurried => HURRIED_INTERVAL,
-            LinkState::Healthy => INTERVAL,
+            LinkState::Faulty(Fault::LowBandwidth) => limits::LINK_INTERVAL,
+            LinkState::Faulty(_) | LinkState::Unsure => limits::FAILED_LINK_INTERVAL,
+            LinkState::Healthy if self.latest.is_delayed => limits::FAILED_LINK_INTERVAL,
+            LinkState::Healthy if is_hurried => limits::WATCHED_LINK_INTERVAL,
+            LinkState::Healthy => limits::LINK_INTERVAL,
         };
         Some(self.probed_at? + interval)
     }
@@ -155,7 +141,7 @@ impl LinkProgress {
     fn passed(&mut self) {
         self.failures = 0;
         let is_lossy =
-            self.losses.count_ones() >= LOSSES_MIN || self.state == LinkState::Faulty(Fault::Lossy);
+            self.losses.count_ones() >= limits::LINK_LOSSES || self.state == LinkState::Faulty(Fault::Lossy);
         self.state = match (self.losses & RECENT, is_lossy) {
             (0, _) => LinkState::Healthy,
             (_, true) => LinkState::Faulty(Fault::Lossy),
@@ -169,11 +155,11 @@ impl LinkProgress {
         // A busy machine makes single probes slow.
         let alike_min = if fault == Fault::Slow { 3 } else { 2 };
         let failing_for = self.changed_at.map_or(Duration::ZERO, |at| now - at);
-        let has_lasted = failing_for >= FAILING_MIN;
-        let failures_min = if failing_for >= FAILING_MAX {
+        let has_lasted = failing_for >= limits::LINK_FAILING_MIN;
+        let failures_min = if failing_for >= limits::LINK_FAILING_MAX {
             2
         } else {
-            FAILURES_MAX
+            limits::LINK_FAILURES
         };
         self.state = match self.state {
             _ if has_lasted && self.alike >= alike_min => LinkState::Faulty(fault),

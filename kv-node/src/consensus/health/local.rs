@@ -10,9 +10,6 @@ use super::{
     limits, streak,
 };
 
-/// A node with more committed entries than this left to apply is not ready.
-const UNAPPLIED_ENTRIES_MAX: u64 = 5000;
-
 /// The state of a node at one tick.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Sample {
@@ -48,8 +45,8 @@ impl LocalProgress {
         LocalProgress {
             tick,
             last: Sample::default(),
-            log: DiskProgress::of_log(tick),
-            store: DiskProgress::of_store(tick),
+            log: DiskProgress::new(tick, limits::LOG_DISK_SLOW, limits::LOG_DISK_STALL),
+            store: DiskProgress::new(tick, limits::STORE_DISK_SLOW, limits::STORE_DISK_STALL),
             unstored_ticks: 0,
             unapplied_ticks: 0,
             missing: VecDeque::new(),
@@ -107,7 +104,7 @@ impl LocalProgress {
             let stalled = self.tick * self.unapplied_ticks;
             return Some(format!("it has applied no entry for {} s", stalled.as_secs()));
         }
-        (behind > UNAPPLIED_ENTRIES_MAX).then(|| format!("{behind} entries behind"))
+        (behind > limits::UNAPPLIED_ENTRIES_MAX).then(|| format!("{behind} entries behind"))
     }
 }
 

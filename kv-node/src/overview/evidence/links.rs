@@ -17,7 +17,10 @@ use super::{
 use crate::{
     cluster::control::{Calls, ControlClient, Members, for_another_member},
     consensus::{
-        health::link::{Fault, INTERVAL, LinkProgress, LinkState},
+        health::{
+            limits,
+            link::{Fault, LinkProgress, LinkState},
+        },
         peer::{
             names::Names,
             network::{Network, host_of},
@@ -201,6 +204,8 @@ impl Links {
         let peers = self.0.peers.lock();
         let idle = peers.values().filter(|peer| !peer.is_probing);
         let due = idle.filter_map(|peer| peer.link.due(false));
-        due.filter(|due| *due > now).min().unwrap_or(now + INTERVAL)
+        due.filter(|due| *due > now)
+            .min()
+            .unwrap_or(now + limits::LINK_INTERVAL)
     }
 }

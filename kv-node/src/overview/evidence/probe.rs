@@ -38,17 +38,11 @@ use crate::{
 
 /// The call that is answered with the time of day.
 pub(super) const PING: &str = "look";
-/// If several packets take this much longer than usual, the link may have a low bandwidth.
-const SUSPICIOUS_DELAY: Duration = Duration::from_millis(15);
 /// The round trips that TCP needs until it sends a large probe and its echo at full speed.
 const SLOW_START_ROUND_TRIPS: u32 = 14;
 
-/// A lost packet holds up a probe for about this long, or for a second if it opens the connection.
-const RETRANSMISSION_DELAY: Duration = Duration::from_millis(180);
 /// The round trips of a probe without its large message, with TLS and a reserve.
 const ROUND_TRIPS: u32 = 8;
-/// A machine without any fault sends fewer of its segments again.
-const RESENT_PERCENT_MIN: u64 = 3;
 
 type Failure = (Fault, String);
 
@@ -106,7 +100,7 @@ impl Prober {
             .map_or(round_trip, |usual| usual.min(round_trip));
         probed.round_trip = Some(round_trip);
         probed.is_blocked = second.is_none() || round_trip > deadlines.unit();
-        probed.is_delayed = began.elapsed() > usual * ROUND_TRIPS + RETRANSMISSION_DELAY;
+        probed.is_delayed = began.elapsed() > usual * ROUND_TRIPS + limits::RETRANSMISSION_DELAY;
         if round_trip > deadlines.tick() * limits::ROUND_TRIP {
             let mut why = format!("a round trip takes {} ms", round_trip.as_millis());
             if second.is_none() {
@@ -121,7 +115,7 @@ impl Prober {
             );
             return Err((Fault::DropsLarge, why));
         };
-        if second > 2 * usual + SUSPICIOUS_DELAY {
+        if second > 2 * usual + limits::BANDWIDTH_DELAY {
             self.send_large(target, transport, round_trip).await?;
             probed.carries_large = true;
         }
@@ -255,7 +249,7 @@ fn resent_percent(before: &Resources, after: &Resources) -> Option<u64> {
     let sent = after.sent_segments.checked_sub(before.sent_segments)?;
     (100 * resent)
         .checked_div(sent + resent)
-        .filter(|percent| *percent >= RESENT_PERCENT_MIN)
+        .filter(|percent| *percent >= limits::RESENT_PERCENT_MIN)
 }
 
 fn of_connection(status: &Status, is_prompt: bool) -> Failure {

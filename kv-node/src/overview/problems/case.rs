@@ -7,11 +7,9 @@ use kv_proto::cluster::{Cluster, Member, Node};
 
 use crate::{
     cluster::membership::report::MemberReport,
+    consensus::health::limits,
     overview::evidence::{Evidence, Link, LinkState, StorageFaults},
 };
-
-/// What others have seen of a member that has run for less time is about its last process.
-const SETTLED_MS: u64 = 3_000;
 
 pub(in crate::overview) struct Case<'a> {
     /// Without problems and summary.
@@ -95,7 +93,7 @@ impl<'a> Case<'a> {
     pub(super) fn edges(&self) -> Vec<Edge<'a>> {
         let is_new = |id: &str| {
             self.witnesses()
-                .any(|it| it.id == id && it.node.uptime_ms < SETTLED_MS)
+                .any(|it| it.id == id && it.node.uptime_ms < limits::RESTARTED_MS)
         };
         let edges = self.witnesses().flat_map(|witness| {
             witness.evidence.links.iter().map(move |link| Edge {

@@ -10,9 +10,7 @@ use super::{
     finding::{Code, Finding},
     summary::is_in_standby,
 };
-
-/// A shorter lag is no problem.
-const LAG_MS_MIN: u64 = 10_000;
+use crate::consensus::health::limits;
 
 pub(super) fn find(case: &Case<'_>, copies: &Copies) -> Vec<Finding> {
     let standby = match &copies.standby {
@@ -72,7 +70,7 @@ fn of_archive(archive: &Archive) -> Option<(String, &'static str)> {
             ))
         }
         (Some(error), _) => Some((format!("The archive fails, with a lag of {lag}: {error}"), fix)),
-        (None, _) if archive.lag_ms >= LAG_MS_MIN => {
+        (None, _) if archive.lag_ms >= limits::COPY_LAG_MS => {
             Some((format!("The archive is slow: it has a lag of {lag}"), fix))
         }
         (None, Some((first, last))) if archive.backup_unix_ms.is_none() => Some((
@@ -104,7 +102,7 @@ fn of_standby(standby: &Standby) -> Option<(String, &'static str)> {
         )),
         (StandbyState::Primary, Some(error)) => Some((format!("--standby-of: {error}"), "Make sure that clients write to only one of the clusters.")),
         (_, Some(error)) => Some((format!("This standby cannot follow its source: {error}"), "It keeps trying.")),
-        (StandbyState::Following, None) if standby.lag_ms >= LAG_MS_MIN => Some((
+        (StandbyState::Following, None) if standby.lag_ms >= limits::COPY_LAG_MS => Some((
             format!("This standby has a lag of {}", duration(standby.lag_ms)),
             "Check the source, and the network to it.",
         )),

@@ -6,10 +6,7 @@ use super::{
     case::{Case, Witness},
     finding::{Code, Finding},
 };
-use crate::format::types::LogSummary;
-
-/// Members that have run for less time may only be waiting for an election.
-const WITHHELD_MS_MIN: u64 = 5_000;
+use crate::{consensus::health::limits, format::types::LogSummary};
 
 const PROCEDURE: &str = "See \"Restoring machines from disk snapshots\" in the manual.";
 
@@ -229,7 +226,9 @@ fn withheld(case: &Case<'_>) -> Option<Finding> {
     if case.cluster.leader.is_some() {
         return None;
     }
-    let settled = case.witnesses().filter(|it| it.node.uptime_ms >= WITHHELD_MS_MIN);
+    let settled = case
+        .witnesses()
+        .filter(|it| it.node.uptime_ms >= limits::STARTUP_MS);
     let waiting = settled.filter(|it| it.evidence.awaited.is_some());
     // A member may wait for one that waits in turn. Only the last in that chain prevents the election.
     let waits = |id: &str| {

@@ -9,14 +9,7 @@ use super::{
     case::{Case, Edge, Witness},
     finding::{Code, Finding},
 };
-use crate::{data_dir::quota::FREE_BYTES_MIN, overview::units::size};
-
-/// A node has a few dozen files, and a snapshot needs as many again.
-const FREE_INODES_MIN: u64 = 200;
-const MEMORY_PERCENT_MAX: u64 = 90;
-const THROTTLED_PERCENT_MAX: u64 = 25;
-/// As in etcd.
-const CLOCK_OFFSET_MS_MAX: u64 = 1_000;
+use crate::{consensus::health::limits, data_dir::quota::FREE_BYTES_MIN, overview::units::size};
 
 pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
     let of_one = |witness: Witness<'_>| {
@@ -36,7 +29,9 @@ pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
 }
 
 fn of_inodes(Witness { name, evidence, .. }: Witness<'_>) -> Option<Finding> {
-    let free = evidence.free_inodes.filter(|free| *free < FREE_INODES_MIN)?;
+    let free = evidence
+        .free_inodes
+        .filter(|free| *free < limits::FREE_INODES_MIN)?;
     Some(Finding::warning(
         Code::InodesLow,
         format!(
@@ -100,7 +95,7 @@ fn of_memory(
     }: Witness<'_>,
 ) -> Option<Finding> {
     let (used, limit) = node.memory_bytes.zip(evidence.memory_limit_bytes)?;
-    (used >= limit / 100 * MEMORY_PERCENT_MAX).then(|| {
+    (used >= limit / 100 * limits::MEMORY_PERCENT_MAX).then(|| {
         Finding::warning(
             Code::MemoryLow,
             format!("{name} uses {} of its {} memory limit, and will be killed if it exceeds the limit", size(used), size(limit)),
@@ -111,7 +106,7 @@ fn of_memory(
 
 fn of_cpu(Witness { name, evidence, .. }: Witness<'_>) -> Option<Finding> {
     let percent = evidence.throttled_percent;
-    (percent >= THROTTLED_PERCENT_MAX).then(|| {
+    (percent >= limits::THROTTLED_PERCENT_MAX).then(|| {
         Finding::warning(
             Code::CpuThrottled,
             format!("{name} is throttled: it reaches its CPU limit in {percent} % of the scheduler's periods"),
@@ -124,7 +119,7 @@ fn of_clocks(case: &Case<'_>) -> Vec<Finding> {
     let offset_ms = |edge: &Edge<'_>| edge.link.clock_offset_ms.map(i64::unsigned_abs);
     let measured = case.edges().into_iter().filter(|edge| offset_ms(edge).is_some());
     let (good, bad): (Vec<_>, Vec<_>) =
-        measured.partition(|edge| offset_ms(edge) <= Some(CLOCK_OFFSET_MS_MAX));
+        measured.partition(|edge| offset_ms(edge) <= Some(limits::CLOCK_OFFSET_MS_MAX));
     let blame = Blame::of(case, &good, &bad);
     let mut groups: BTreeMap<_, Vec<Edge<'_>>> = BTreeMap::new();
     for edge in bad {

@@ -7,10 +7,9 @@ use super::{
     finding::{Code, Finding},
     summary::{reached, responds},
 };
-use crate::{cluster::membership::report::MemberReport, overview::evidence::StorageFaults};
-
-/// A member that is silent for less time may just be starting.
-const SILENT_MS_MIN: u64 = 5_000;
+use crate::{
+    cluster::membership::report::MemberReport, consensus::health::limits, overview::evidence::StorageFaults,
+};
 
 /// The name under which a member reports a damaged store among its failing checks.
 pub(in crate::overview) const DAMAGE_CHECK: &str = "damage";
@@ -108,7 +107,7 @@ pub(super) fn unexplained(case: &Case<'_>, known: &[Finding]) -> Vec<Finding> {
 fn of_silent(case: &Case<'_>, member: &Member) -> Option<Finding> {
     member
         .silent_for_ms
-        .filter(|ms| *ms >= SILENT_MS_MIN && member.health == "silent")?;
+        .filter(|ms| *ms >= limits::STARTUP_MS && member.health == "silent")?;
     let text = silence(case, &member.id, "");
     let mut finding = Finding::warning(
         Code::MemberUnreachable,

@@ -12,16 +12,10 @@ use super::{
     members::{offer_removal, silence},
     summary::responds,
 };
-use crate::overview::evidence::{Fault, LinkState};
-
-/// For how long a link that fails waits for the probes of the others, which may show that a member is to blame.
-const PENDING_MS_MAX: u64 = 9_000;
-/// Within this time, all links have noticed that a fault is over.
-const RECOVERY_MS: u64 = 3_000;
-/// A member whose probe has arrived within this time runs.
-const CALLED_MS_MAX: u64 = 10_000;
-/// The members have given their evidence at slightly different times.
-const SKEW_MS: u64 = 500;
+use crate::{
+    consensus::health::limits,
+    overview::evidence::{Fault, LinkState},
+};
 
 /// The links that have one cause.
 struct Group<'a, 'c> {
@@ -47,8 +41,8 @@ pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
         }
         let is_told = is_answer(&edge) && !healthy.iter().any(|other| other.to == edge.to);
         // Losses come by chance, so another link may only seem healthy.
-        let is_early =
-            edge.link.fault() == Some(Fault::Lossy) && edge.link.changed_ms_ago < Some(PENDING_MS_MAX);
+        let is_early = edge.link.fault() == Some(Fault::Lossy)
+            && edge.link.changed_ms_ago < Some(limits::LINK_PENDING_MS);
         let culprit = is_told
             .then_some(edge.to)
             .or(blame.culprit(&edge).filter(|_| !is_early));
@@ -83,16 +77,27 @@ fn is_pending(edge: &Edge<'_>, all: &[Edge<'_>]) -> bool {
         .iter()
         .filter(|other| other.to == edge.to || other.from == edge.from);
     related.any(|Edge { link, .. }| match link.state {
-        LinkState::Healthy if link.changed_ms_ago.is_some_and(|ms| ms < RECOVERY_MS) => true,
-        LinkState::Healthy => failing_ms < PENDING_MS_MAX.min(link.probed_ms_ago),
-        LinkState::Unsure => failing_ms < PENDING_MS_MAX,
+        LinkState::Healthy
+            if link
+                .changed_ms_ago
+                .is_some_and(|ms| ms < limits::LINK_RECOVERY_MS) =>
+        {
+            true
+        }
+        LinkState::Healthy => failing_ms < limits::LINK_PENDING_MS.min(link.probed_ms_ago),
+        LinkState::Unsure => failing_ms < limits::LINK_PENDING_MS,
         LinkState::Faulty(_) => false,
     })
 }
 
 /// Whether there is a sign of life from a member since this link to it began to fail.
 fn runs(case: &Case<'_>, edge: &Edge<'_>) -> bool {
-    let since_ms = CALLED_MS_MAX.min(edge.link.changed_ms_ago.unwrap_or(0).saturating_sub(SKEW_MS));
+    let since_ms = limits::PROBE_RECEIVED_MS.min(
+        edge.link
+            .changed_ms_ago
+            .unwrap_or(0)
+            .saturating_sub(limits::REPORT_SKEW_MS),
+    );
     let links = case.witnesses().flat_map(|witness| &witness.evidence.links);
     let mut calls = links
         .filter(|link| link.to == edge.to)

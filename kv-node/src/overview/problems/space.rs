@@ -6,15 +6,12 @@ use super::{
     case::{Case, Witness},
     finding::{Code, Finding},
 };
-use crate::{data_dir::quota::FREE_BYTES_MIN, overview::units::size};
+use crate::{consensus::health::limits, data_dir::quota::FREE_BYTES_MIN, overview::units::size};
 
-const QUOTA_PERCENT_MAX: u64 = 80;
 /// With less free space, the time until it is gone does not matter.
 const FREE_BYTES_LOW: u64 = 2 * FREE_BYTES_MIN;
 /// A forecast reaches this many times as far as the growth was observed.
 const FORECAST_FACTOR: u64 = 12;
-/// History is worth a warning once it has this many revisions, and more than twice as many as there are keys.
-const REVISIONS_MAX: u64 = 100_000;
 
 pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
     let alarms = case.cluster.alarms.iter().filter(|alarm| alarm.kind == "NOSPACE");
@@ -126,7 +123,7 @@ fn of_quota(case: &Case<'_>) -> Option<Finding> {
         forecast.as_deref().unwrap_or_default()
     );
     let fix = "Delete keys, raise --quota-backend-bytes on all members, or discard old revisions:";
-    (percent >= QUOTA_PERCENT_MAX || forecast.is_some())
+    (percent >= limits::QUOTA_PERCENT_MAX || forecast.is_some())
         .then(|| Finding::warning(Code::QuotaFillsUp, text, fix).command(compact(node)))
 }
 
@@ -165,7 +162,7 @@ fn of_history(case: &Case<'_>) -> Option<Finding> {
         .witnesses()
         .min_by_key(|witness| witness.evidence.uncompacted_revisions)?;
     let (node, revisions) = (least.node, least.evidence.uncompacted_revisions);
-    let is_large = revisions >= REVISIONS_MAX || node.db_used_bytes >= node.quota_bytes / 2;
+    let is_large = revisions >= limits::REVISIONS_MAX || node.db_used_bytes >= node.quota_bytes / 2;
     (is_large && revisions > node.keys.saturating_mul(2)).then(|| {
         Finding::warning(
             Code::NeverCompacted,
