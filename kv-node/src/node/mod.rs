@@ -523,7 +523,7 @@ impl Node {
             Some(leader) if leader != self.inner.ids.member_id && !is_heard => {
                 Some("the leader has not reached this node yet")
             }
-            Some(_) if self.inner.leadership.has_useless_leader() => Some("no leader with a quorum"),
+            Some(_) if self.inner.leadership.has_stalled_leader() => Some("no leader with a quorum"),
             Some(_) => None,
         }
     }

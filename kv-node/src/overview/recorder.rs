@@ -45,7 +45,7 @@ struct Observation {
 pub(crate) async fn record(node: Node, name: String) {
     let timeline = node.instruments().timeline();
     let mut metrics = Roles::of(&node.inner.raft);
-    let mut before = look(&node);
+    let mut before = observe(&node);
     let mut led_since = None;
     let mut missing_since = None;
     let mut committed = None;
@@ -69,7 +69,7 @@ pub(crate) async fn record(node: Node, name: String) {
                 .see(Instant::now(), node.store().revision());
         }
         committed = now_committed.filter(|_| is_ready);
-        let mut after = look(&node);
+        let mut after = observe(&node);
         match after.leader {
             Some(_) => missing_since = None,
             None if missing_since.get_or_insert_with(Instant::now).elapsed() < MISSING_MIN => {
@@ -130,7 +130,7 @@ fn progress(node: &Node) -> (Option<u64>, Option<u64>) {
     (committed, metrics.last_applied.map(|id| id.index))
 }
 
-fn look(node: &Node) -> Observation {
+fn observe(node: &Node) -> Observation {
     // These read the metrics, too. So they must run before, or a writer that arrives in between would wait forever.
     let responds = (node.inner.leadership.current() == Leader::Here).then(|| node.membership().responds());
     let (leader, raised) = (node.leader(), node.alarms());

@@ -23,10 +23,10 @@ pub(super) const REROUTE_PAUSE: Duration = Duration::from_millis(50);
 
 /// The shortest time that a promotion waits for entries that are on their way to the learner.
 const IN_FLIGHT_MIN: Duration = Duration::from_millis(200);
-/// How long it waits for a learner that has all entries: it may have started since the last heartbeat.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// How often it checks the learner.
-const PATIENCE_PAUSE: Duration = Duration::from_millis(20);
+/// How long a promotion waits for the response of a learner that has all entries, which may have started since the last heartbeat.
+const LEARNER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a promotion checks the learner.
+const LEARNER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Why a client's change has no result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -172,11 +172,15 @@ impl Membership {
                 return roster;
             };
             learner.is_in_sync = super::matched(&metrics.borrow_watched(), id) >= Some(read_index);
-            let patience = if learner.is_in_sync { PATIENCE } else { in_flight };
-            if (learner.is_in_sync && learner.answers) || asked.elapsed() >= patience {
+            let timeout = if learner.is_in_sync {
+                LEARNER_TIMEOUT
+            } else {
+                in_flight
+            };
+            if (learner.is_in_sync && learner.answers) || asked.elapsed() >= timeout {
                 return roster;
             }
-            tokio::time::sleep(PATIENCE_PAUSE).await;
+            tokio::time::sleep(LEARNER_CHECK_INTERVAL).await;
         }
     }
 

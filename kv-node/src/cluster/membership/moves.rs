@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Pause between two attempts to find the members that are moving.
-const LOOK_PAUSE: Duration = Duration::from_millis(250);
+const SEARCH_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Membership {
     /// Tells `network` where the members that are moving respond. The leader also completes their moves.
@@ -37,7 +37,7 @@ impl Membership {
                         .map(|(id, member)| self.follow(*id, member, &network)),
                 )
                 .await;
-                tokio::time::sleep(LOOK_PAUSE).await;
+                tokio::time::sleep(SEARCH_INTERVAL).await;
             } else if metrics.changed().await.is_err() {
                 return;
             }

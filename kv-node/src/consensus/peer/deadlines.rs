@@ -65,7 +65,7 @@ impl Deadlines {
         self.unit / 2
     }
 
-    /// For the reply to a ping. On a thin link, it waits behind the messages of its connection. A link that has failed is noticed sooner, by
+    /// For the reply to a ping. On a link with a low bandwidth, the reply waits behind the messages of its connection. A link that has failed is noticed sooner, by
     /// the missing acknowledgements.
     pub(crate) fn ping(self, messages: Messages) -> Duration {
         match messages {

@@ -22,7 +22,7 @@ const PATIENCE: Duration = Duration::from_millis(50);
 /// Maximum number of names that are kept. Beyond it, the one that was not asked for the longest goes.
 const NAMES_MAX: usize = 256;
 
-/// A name is in trouble if a lookup takes this long, or this many in a row fail.
+/// The lookups of a name are faulty if one takes this long, or this many in a row fail.
 const SLOW: Duration = Duration::from_secs(3);
 const FAILURES_MIN: u32 = 2;
 
@@ -64,7 +64,7 @@ struct Name {
 
 /// Why the lookups of a name are of no use.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Trouble {
+pub(crate) struct LookupFault {
     pub(crate) why: String,
     /// Whether the last addresses stand in for them.
     pub(crate) has_addresses: bool,
@@ -133,7 +133,7 @@ impl Names {
     }
 
     /// What is wrong with the latest lookups of a host.
-    pub(crate) fn trouble(&self, host: &str) -> Option<Trouble> {
+    pub(crate) fn fault(&self, host: &str) -> Option<LookupFault> {
         let known = self.known.lock();
         let name = known.names.get(host)?;
         let is_slow = name.was_slow || name.running_since.is_some_and(|since| since.elapsed() >= SLOW);
@@ -141,7 +141,7 @@ impl Names {
             true => name.error.clone(),
             false => is_slow.then(|| format!("no answer within {} s", SLOW.as_secs()))?,
         };
-        Some(Trouble {
+        Some(LookupFault {
             why,
             has_addresses: name.addresses.is_some(),
         })

@@ -87,8 +87,8 @@ struct ElectionTimer {
     /// Campaigns since the last sign of life from a leader, and the pause after the latest campaign.
     campaigns: u32,
     pause: Duration,
-    /// [`Signs::outdone`] at the last check.
-    outdone: u64,
+    /// [`Signs::rejected_candidates`] at the last check.
+    rejected_candidates: u64,
     hurry: Hurry,
 }
 
@@ -115,7 +115,7 @@ impl ElectionTimer {
             was_lost: false,
             campaigns: 0,
             pause: Duration::ZERO,
-            outdone: 0,
+            rejected_candidates: 0,
             hurry: Hurry::No,
         }
     }
@@ -134,7 +134,7 @@ impl ElectionTimer {
             self.quiet = self.quiet.min(self.until_dead() + view.campaign_delay);
         }
         self.hurry = self.next_hurry(view);
-        self.outdone = view.signs.outdone;
+        self.rejected_candidates = view.signs.rejected_candidates;
         if view.signs.count != self.known.1 {
             self.campaigns = 0;
         }
@@ -171,7 +171,9 @@ impl ElectionTimer {
         let quiet = if is_new_term { Duration::ZERO } else { self.quiet };
         match self.hurry {
             _ if is_led || view.is_candidate => Hurry::No,
-            Hurry::No | Hurry::Tried if view.signs.outdone != self.outdone => Hurry::First(quiet + own_turn),
+            Hurry::No | Hurry::Tried if view.signs.rejected_candidates != self.rejected_candidates => {
+                Hurry::First(quiet + own_turn)
+            }
             Hurry::First(_) | Hurry::Tried if is_new_term => Hurry::Second(own_turn),
             Hurry::Second(_) if is_new_term => Hurry::No,
             hurry => hurry,
@@ -337,7 +339,7 @@ pub(crate) fn note_answer(
 ) -> bool {
     let is_longer = answer.last_log_id > theirs;
     if is_longer {
-        heard.outdone();
+        heard.note_rejected_candidate();
     }
     is_longer
 }
@@ -404,14 +406,14 @@ mod tests {
 
     const HEARTBEAT: Duration = Duration::from_millis(100);
     const ELECTION: Duration = Duration::from_millis(1000);
-    const LOOK: Duration = Duration::from_millis(25);
+    const TICK: Duration = Duration::from_millis(25);
 
     fn follower() -> View {
         let signs = Signs {
             term: 1,
             count: 1,
             is_connected: true,
-            outdone: 0,
+            rejected_candidates: 0,
         };
         View {
             term: 1,
@@ -458,11 +460,11 @@ mod tests {
         let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
         timer.decide(Duration::ZERO, view, 0.5);
         let mut gave_up = None;
-        for look in 1.. {
-            match timer.decide(LOOK * look, view, 0.5) {
+        for tick in 1.. {
+            match timer.decide(TICK * tick, view, 0.5) {
                 ElectionAction::Wait => {}
-                ElectionAction::GiveUp => gave_up = Some((LOOK * look).as_millis()),
-                ElectionAction::Campaign => return (gave_up, (LOOK * look).as_millis()),
+                ElectionAction::GiveUp => gave_up = Some((TICK * tick).as_millis()),
+                ElectionAction::Campaign => return (gave_up, (TICK * tick).as_millis()),
             }
         }
         unreachable!("the loop ends only with a campaign")
@@ -499,7 +501,7 @@ mod tests {
             timer.decide(Duration::ZERO, &alone, 0.5),
             ElectionAction::Campaign
         );
-        assert_eq!(timer.decide(LOOK, &alone, 0.5), ElectionAction::Wait);
+        assert_eq!(timer.decide(TICK, &alone, 0.5), ElectionAction::Wait);
     }
 
     #[test]
@@ -507,11 +509,11 @@ mod tests {
         let first_campaign = |turn| {
             let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
             let mut view = View { turn, ..follower() };
-            let campaigns = |look: &u32| {
-                view.signs.is_connected = *look < 20;
-                timer.decide(LOOK * *look, &view, 0.0) == ElectionAction::Campaign
+            let campaigns = |tick: &u32| {
+                view.signs.is_connected = *tick < 20;
+                timer.decide(TICK * *tick, &view, 0.0) == ElectionAction::Campaign
             };
-            (0..).find(campaigns).map(|look| (LOOK * look).as_millis())
+            (0..).find(campaigns).map(|tick| (TICK * tick).as_millis())
         };
         assert_eq!([0, 1, 2].map(first_campaign), [525, 575, 625].map(Some));
     }
@@ -520,9 +522,9 @@ mod tests {
     fn failed_campaigns_are_repeated_after_growing_pauses() {
         let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
         let (mut campaigns, mut view) = (Vec::new(), follower());
-        for look in 0..400 {
-            if timer.decide(LOOK * look, &view, 0.0) == ElectionAction::Campaign {
-                campaigns.push((LOOK * look).as_millis());
+        for tick in 0..400 {
+            if timer.decide(TICK * tick, &view, 0.0) == ElectionAction::Campaign {
+                campaigns.push((TICK * tick).as_millis());
                 // It became a candidate.
                 (view.term, view.is_led) = (view.term + 1, false);
             }
@@ -536,14 +538,14 @@ mod tests {
         // It refuses a candidate after 550 ms, and learns of a new term every 100 ms from 650 ms on.
         let campaigns = |view: View| {
             let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
-            let campaigns = (0..40_u32).filter(|look| {
+            let campaigns = (0..40_u32).filter(|tick| {
                 let mut view = view;
-                view.signs.outdone = u64::from(*look >= 22);
-                view.term += u64::from(look.saturating_sub(22) / 4);
-                timer.decide(LOOK * *look, &view, 0.0) == ElectionAction::Campaign
+                view.signs.rejected_candidates = u64::from(*tick >= 22);
+                view.term += u64::from(tick.saturating_sub(22) / 4);
+                timer.decide(TICK * *tick, &view, 0.0) == ElectionAction::Campaign
             });
             campaigns
-                .map(|look| (LOOK * look).as_millis())
+                .map(|tick| (TICK * tick).as_millis())
                 .collect::<Vec<_>>()
         };
         let not_led = View {
@@ -563,10 +565,10 @@ mod tests {
         /// However late the checks are: a node starts no election if it hears from its leader at least once per
         /// election timeout, measured by its own running time.
         #[test]
-        fn a_node_that_is_held_up_does_not_blame_its_leader(looks in prop::collection::vec((1..5_000u64, 0..20u32), 1..300)) {
+        fn a_node_that_is_held_up_does_not_blame_its_leader(ticks in prop::collection::vec((1..5_000u64, 0..20u32), 1..300)) {
             let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
             let (mut now, mut view, mut without) = (Duration::ZERO, follower(), 0);
-            for (late_ms, heard) in looks {
+            for (late_ms, heard) in ticks {
                 now += Duration::from_millis(late_ms);
                 // At least one heartbeat in twenty checks, because each check counts for at most 50 ms.
                 if heard == 0 || without == 20 {

@@ -94,13 +94,13 @@ pub(crate) struct Signs {
     /// Whether no connection from that leader has been lost since its last sign of life.
     pub is_connected: bool,
     /// How often this node has refused a candidate whose log is behind its own.
-    pub outdone: u64,
+    pub rejected_candidates: u64,
 }
 
 impl LeaderContact {
     /// Starts as if a leader had been heard just now, but is not connected.
     pub(crate) fn now() -> LeaderContact {
-        let hearing = ContactState {
+        let state = ContactState {
             last: Instant::now(),
             signs: Signs::default(),
             transferred: 0,
@@ -108,45 +108,45 @@ impl LeaderContact {
             committed_at: Instant::now(),
             distrust: None,
         };
-        LeaderContact(Arc::new(Mutex::new(hearing)))
+        LeaderContact(Arc::new(Mutex::new(state)))
     }
 
     /// Records a sign of life from the leader of a term, and the index that it calls committed.
     pub(crate) fn note(&self, term: u64, committed: u64) {
-        let mut hearing = self.0.lock();
-        if committed > hearing.committed {
-            hearing.committed = committed;
-            hearing.committed_at = Instant::now();
+        let mut state = self.0.lock();
+        if committed > state.committed {
+            state.committed = committed;
+            state.committed_at = Instant::now();
         }
-        if term >= hearing.signs.term {
-            hearing.last = Instant::now();
-            if hearing
+        if term >= state.signs.term {
+            state.last = Instant::now();
+            if state
                 .distrust()
                 .is_some_and(|distrust| distrust.leader.term == term)
             {
-                hearing.signs.is_connected = false;
+                state.signs.is_connected = false;
                 return;
             }
-            hearing.signs = Signs {
+            state.signs = Signs {
                 term,
-                count: hearing.signs.count + 1,
+                count: state.signs.count + 1,
                 is_connected: true,
-                ..hearing.signs
+                ..state.signs
             };
         }
     }
 
     /// Records that a connection from the leader of a term was lost.
     pub(crate) fn lost(&self, term: u64) {
-        let mut hearing = self.0.lock();
-        if term == hearing.signs.term {
-            hearing.signs.is_connected = false;
+        let mut state = self.0.lock();
+        if term == state.signs.term {
+            state.signs.is_connected = false;
         }
     }
 
     /// Records that a candidate cannot have this node's vote, because its log is behind.
-    pub(crate) fn outdone(&self) {
-        self.0.lock().signs.outdone += 1;
+    pub(crate) fn note_rejected_candidate(&self) {
+        self.0.lock().signs.rejected_candidates += 1;
     }
 
     /// Treats a leader for a while as if its connection were lost. It is replaced only if a majority does so.
@@ -201,18 +201,18 @@ impl LeaderContact {
     /// Records that the leader of a term is transferring its leadership.
     pub(crate) fn transferred(&self, term: u64) {
         // An earlier leader's message may arrive later.
-        let mut hearing = self.0.lock();
-        hearing.transferred = hearing.transferred.max(term);
+        let mut state = self.0.lock();
+        state.transferred = state.transferred.max(term);
     }
 
     /// Whether the leader of a term is connected, has shown a sign of life `within` this time, and is not transferring its
     /// leadership.
     pub(crate) fn is_alive(&self, term: u64, within: Duration) -> bool {
-        let hearing = self.0.lock();
-        hearing.signs.term == term
-            && hearing.signs.is_connected
-            && hearing.transferred != term
-            && hearing.last.elapsed() < within
+        let state = self.0.lock();
+        state.signs.term == term
+            && state.signs.is_connected
+            && state.transferred != term
+            && state.last.elapsed() < within
     }
 
     /// The time since the last sign of life.
@@ -294,7 +294,7 @@ impl Leadership {
 
     /// Whether the leader has neither handled this node's calls nor committed anything for some time. A leader that has lost its quorum
     /// still sends heartbeats at intervals, and for each read.
-    pub(crate) fn has_useless_leader(&self) -> bool {
+    pub(crate) fn has_stalled_leader(&self) -> bool {
         let limit = self.tick() * limits::UNANSWERED;
         self.serving.unanswered_for() > limit && self.heard.0.lock().committed_at.elapsed() > limit
     }

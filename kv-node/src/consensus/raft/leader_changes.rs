@@ -24,7 +24,7 @@ pub(crate) async fn notice_no_leader(leadership: Leadership) {
     let long = leadership.tick() * limits::UNANSWERED - lease(election);
     let mut without = 0_u32;
     let settle = election / 50;
-    let is_led = || leadership.is_led() && !leadership.has_useless_leader();
+    let is_led = || leadership.is_led() && !leadership.has_stalled_leader();
     loop {
         tokio::time::sleep(election / 2 - settle).await;
         // After a pause of the process, timers fire before the leader's messages are read. So a check has two samples.

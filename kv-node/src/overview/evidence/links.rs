@@ -124,7 +124,7 @@ impl Links {
                 called_ms_ago: ago(peer.called_at),
                 round_trip_us: peer.link.latest.round_trip.map(micros),
                 clock_offset_ms: peer.link.latest.clock_offset_ms,
-                lookup_error: names.trouble(host_of(&url)).map(|trouble| trouble.why),
+                lookup_error: names.fault(host_of(&url)).map(|fault| fault.why),
                 addresses: names.last_addresses(host_of(&url)),
             }
         };

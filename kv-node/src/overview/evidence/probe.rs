@@ -209,8 +209,8 @@ impl Prober {
         let Ok(url) = target.url.parse::<Uri>() else {
             return failure;
         };
-        if let Some(trouble) = self.names.trouble(host_of(&url)).filter(|it| !it.has_addresses) {
-            return (Fault::NoAddress, trouble.why);
+        if let Some(fault) = self.names.fault(host_of(&url)).filter(|it| !it.has_addresses) {
+            return (Fault::NoAddress, fault.why);
         }
         if failure.0 == Fault::Refused || url.scheme_str() != Some("https") {
             return failure;
