@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use futures::{Stream, StreamExt, stream::FuturesUnordered};
+use futures::{Stream, StreamExt, future::join_all, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Status;
@@ -33,8 +33,7 @@ pub(super) struct ProbeRequest {
     bytes: usize,
     /// See [`Connectivity::limit`]. Probes go on for up to twice as long.
     pub limit: Duration,
-    /// The probes end after `limit` if this voter answers no packet at all, and a majority has answered quickly. A short pause of either
-    /// process looks the same, so a leader never asks for that.
+    /// A voter whose silence ends all probes after `limit`. A follower names its leader here.
     #[serde(skip)]
     pub suspect: Option<u64>,
 }
@@ -106,15 +105,15 @@ impl LeaderTransfer {
         let mut pending: FuturesUnordered<_> =
             others.iter().map(|id| self.reach(*id, bytes, limit)).collect();
         let mut probes = BTreeMap::new();
-        let _ = timeout(limit / 4, collect(&mut pending, &mut probes)).await;
-        let has_quick_majority = 1 + probes.len() > others.len().div_ceil(2);
-        let suspect = request
-            .suspect
-            .filter(|id| has_quick_majority && !probes.contains_key(id));
-        tokio::select! {
+        let silent = tokio::select! {
             biased;
-            () = collect(&mut pending, &mut probes) => {}
-            true = self.is_silent(suspect, limit * 3 / 4) => {}
+            () = collect(&mut pending, &mut probes) => BTreeSet::new(),
+            silent = self.silent_voters(&others, limit) => silent,
+        };
+        // The second half of the time is for slow links, so it is not spent on those that carry nothing.
+        let may_answer = |id: &u64| !probes.contains_key(id) && !silent.contains(id);
+        if others.iter().any(may_answer) && request.suspect.is_none_or(|id| !silent.contains(&id)) {
+            collect(&mut pending, &mut probes).await;
         }
         Report {
             probes,
@@ -122,17 +121,50 @@ impl LeaderTransfer {
         }
     }
 
-    /// Whether there is a voter, and it does not answer even a single packet on a new connection in this time.
-    async fn is_silent(&self, voter: Option<u64>, time: Duration) -> bool {
-        let Some(id) = voter else { return false };
-        self.reach(id, 0, time / 2).await.is_none()
+    /// The voters that answer no ping in this time, provided that a majority answers without a pause. Otherwise, this process and the other
+    /// one may only have been paused in turn, as happens on a busy machine.
+    async fn silent_voters(&self, others: &BTreeSet<u64>, time: Duration) -> BTreeSet<u64> {
+        let silences = join_all(others.iter().map(|id| self.longest_silence(*id, time))).await;
+        let responsive = silences
+            .iter()
+            .filter(|silence| **silence <= time / limits::PAUSE_DIVISOR);
+        if responsive.count() < others.len().div_ceil(2) {
+            return BTreeSet::new();
+        }
+        let silent = others
+            .iter()
+            .zip(silences)
+            .filter(|(_, silence)| *silence >= time);
+        silent.map(|(id, _)| *id).collect()
+    }
+
+    /// Pings a voter on a new connection for some time, and returns the longest interval without a response.
+    async fn longest_silence(&self, id: u64, time: Duration) -> Duration {
+        let Ok(transport) = self.connect(id) else {
+            return time;
+        };
+        let mut answered = Instant::now();
+        let end = answered + time;
+        let mut longest = Duration::ZERO;
+        let pings = async {
+            while self.receiver(id).probe(transport.clone(), 0).await.is_ok() {
+                longest = longest.max(answered.elapsed());
+                answered = Instant::now();
+                sleep(time / limits::PAUSE_DIVISOR / 4).await;
+            }
+        };
+        let _ = timeout_at(end, pings).await;
+        longest.max(end.saturating_duration_since(answered))
+    }
+
+    fn connect(&self, id: u64) -> Result<Transport, Status> {
+        self.0.network.transport(id, &self.member(id)?, Messages::Any)
     }
 
     /// How long it takes until a probe of a voter succeeds on a new connection, within twice the limit.
     async fn reach(&self, id: u64, bytes: usize, limit: Duration) -> Option<(u64, Duration)> {
-        let connect = || self.0.network.transport(id, &self.member(id)?, Messages::Any);
-        let took = self.probe_through(connect, id, bytes, limit).await?;
-        if bytes > 0 && took <= limit {
+        let took = self.probe_through(|| self.connect(id), id, bytes, limit).await?;
+        if took <= limit {
             self.0.unreached.lock().remove(&id);
         }
         Some((id, took))
