@@ -2,6 +2,7 @@
 
 mod forms;
 mod pasted;
+mod shift;
 
 use std::time::Duration;
 

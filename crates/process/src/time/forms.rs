@@ -5,6 +5,8 @@ use jiff::{
     tz::Offset,
 };
 
+use super::shift::Shift;
+
 const MONTHS: [&str; 12] = [
     "january",
     "february",
@@ -61,8 +63,11 @@ const ABBREVIATIONS: [(i32, &str); 20] = [
 pub(super) enum Day {
     Today,
     Yesterday,
+    Tomorrow,
     /// The last day before today with this weekday.
     Last(i8),
+    /// Today, which must be this weekday. On other days, the name could mean the last one or the next one.
+    Weekday(i8),
     /// Without a year, it is the current one. Weekdays count from 0 for Monday.
     Date {
         year: Option<i16>,
@@ -78,6 +83,8 @@ impl Day {
         match self {
             Day::Today => Some(today),
             Day::Yesterday => today.yesterday().ok(),
+            Day::Tomorrow => today.tomorrow().ok(),
+            Day::Weekday(weekday) => (today.weekday().to_monday_zero_offset() == weekday).then_some(today),
             Day::Last(weekday) => {
                 let mut earlier = std::iter::successors(today.yesterday().ok(), |date| date.yesterday().ok());
                 earlier.find(|date| date.weekday().to_monday_zero_offset() == weekday)
@@ -108,6 +115,7 @@ pub(super) enum Mismatch {
 pub(super) struct Parts<'a> {
     pub(super) day: Day,
     pub(super) time: Option<Time>,
+    pub(super) shift: Shift,
     pub(super) zone: Option<&'a str>,
     /// What follows the zone to describe it, as in `+0100 CET` or `GMT+0100 (Central European Standard Time)`.
     pub(super) zone_remark: Option<&'a str>,
@@ -124,6 +132,7 @@ pub(super) fn split(text: &str) -> Result<Parts<'_>, Mismatch> {
         .map(without_tz)
         .flat_map(split_at_t)
         .collect();
+    let shift = Shift::take(&mut words);
     let time = take_time(&mut words).or_else(|| take_time_without_colon(&mut words));
     let (mut zones, date): (Vec<&str>, Vec<&str>) = words.into_iter().partition(|word| is_zone(word));
     // In `UTC +1`, the name only introduces the offset.
@@ -137,6 +146,7 @@ pub(super) fn split(text: &str) -> Result<Parts<'_>, Mismatch> {
     Ok(Parts {
         day: day(&date)?,
         time,
+        shift,
         zone: zones.first().copied(),
         zone_remark: zones.get(1).copied(),
     })
@@ -245,8 +255,13 @@ fn day(words: &[&str]) -> Result<Day, Mismatch> {
     if weekday.is_some() {
         fields.remove(0);
     }
+    // Spreadsheets and old HTTP headers write a year with two digits. Unless the weekday confirms it, an early one is more likely a day.
+    let is_short_year =
+        |text: &str| small_number(text).is_some_and(|year| weekday.is_some() || (20..69).contains(&year));
     let (year, month, day) = match fields[..] {
         [] if words.is_empty() => return Ok(Day::Today),
+        [] => return weekday.map(Day::Weekday).ok_or(Mismatch::Unknown),
+        [word] if weekday.is_none() && word.eq_ignore_ascii_case("tomorrow") => return Ok(Day::Tomorrow),
         [word] if weekday.is_none() && word.eq_ignore_ascii_case("today") => return Ok(Day::Today),
         [word] if weekday.is_none() && word.eq_ignore_ascii_case("yesterday") => return Ok(Day::Yesterday),
         [last, name] if weekday.is_none() && last.eq_ignore_ascii_case("last") => {
@@ -256,11 +271,8 @@ fn day(words: &[&str]) -> Result<Day, Mismatch> {
         [year, month, day] if is_year(year) => (Some(year), small_number(month).or(month_named(month)), day),
         [_, _, _] if fields.iter().all(|field| is_number(field)) => return Err(Mismatch::OrderOfDate),
         [day, month, year] if is_number(day) && is_year(year) => (Some(year), month_named(month), day),
-        // Old headers of HTTP and mail have a year of two digits. The weekday confirms which number it is.
-        [day, month, year] if weekday.is_some() && is_number(day) && small_number(year).is_some() => {
-            (Some(year), month_named(month), day)
-        }
-        [month, day, year] if is_year(year) => (Some(year), month_named(month), day),
+        [day, month, year] if is_number(day) && is_short_year(year) => (Some(year), month_named(month), day),
+        [month, day, year] if is_year(year) || is_short_year(year) => (Some(year), month_named(month), day),
         [day, month] if is_number(day) => (None, month_named(month), day),
         [month, day] => (None, month_named(month), day),
         _ => return Err(Mismatch::Unknown),

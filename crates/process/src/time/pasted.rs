@@ -45,7 +45,7 @@ impl fmt::Display for Refusal {
                 "the order of day and month is ambiguous: begin with the year, as in 2026-03-01 14:30",
             ),
             Refusal::AmbiguousDay => f.write_str(
-                "that time zone has another date than this machine, so yesterday is ambiguous: write the date",
+                "that time zone has another date than this machine, so the day is ambiguous: write the date",
             ),
             Refusal::NoZone => f.write_str("the time has no zone: add an offset such as +01:00, or UTC"),
             Refusal::AmbiguousZone(name) => write!(
@@ -137,20 +137,26 @@ fn absolute(text: &str, now: Timestamp, local: Option<&TimeZone>) -> Result<Time
     let on_clock = zone.as_ref().or(local).unwrap_or(&TimeZone::UTC).to_datetime(now);
     let today = on_clock.date();
     // As for GNU `date`, `yesterday` alone is this time of day, and a date alone is its midnight.
-    let is_relative = matches!(parts.day, Day::Today | Day::Yesterday);
+    let is_relative = matches!(parts.day, Day::Today | Day::Yesterday | Day::Tomorrow);
     let time_of_day = parts
         .time
         .or(is_relative.then_some(on_clock.time()))
         .unwrap_or_default();
     let on = |day: Day| {
-        let date = day.date(today).ok_or(Refusal::Unknown)?;
-        moment(&parts, date.to_datetime(time_of_day), local)
+        let date = day
+            .date(today)
+            .and_then(|date| parts.shift.of_date(date))
+            .ok_or(Refusal::Unknown)?;
+        let time = moment(&parts, date.to_datetime(time_of_day), local)?;
+        time.checked_add(parts.shift.duration())
+            .map_err(|_| Refusal::Unknown)
     };
     let time = on(parts.day)?;
+    let is_other_day = is_relative && (parts.day != Day::Today || parts.shift.changes_date());
     match parts.day {
-        Day::Yesterday if today != date_here(now) => Err(Refusal::AmbiguousDay),
+        _ if is_other_day && today != date_here(now) => Err(Refusal::AmbiguousDay),
         // On an evening in America, UTC has reached the next day, but `23:30 UTC` is still a time of today.
-        Day::Today if time.as_second() > now.as_second() + AHEAD_SECONDS_MAX => {
+        Day::Today if today != date_here(now) && time.as_second() > now.as_second() + AHEAD_SECONDS_MAX => {
             let earlier = on(Day::Yesterday).ok();
             Ok(earlier
                 .filter(|earlier| date_here(*earlier) == date_here(now))
@@ -264,6 +270,8 @@ mod tests {
             "Sunday, 01-Mar-26 13:30:00 GMT",
             "01MAR2026 13:30 UTC",
             "2026-03-01 1330 UTC",
+            "1 Mar 26 13:30 UTC",
+            "2026-03-02 14:30 +0100 -1 day",
             "TZ=\"Europe/Berlin\" 2026-03-01 14:30",
         ] {
             for zone in [None, Some(BERLIN), Some("EST5")] {
@@ -303,6 +311,7 @@ mod tests {
         assert_eq!(evening("23:30 UTC"), at("2026-03-01T23:30:00Z"));
         // It stays in the future, where the node rejects it.
         assert_eq!(evening("01:30 UTC"), at("2026-03-02T01:30:00Z"));
+        assert_eq!(evening("23:30 UTC -1 day"), Err(Refusal::AmbiguousDay));
         assert_eq!(evening("yesterday 23:30 UTC"), Err(Refusal::AmbiguousDay));
         assert_eq!(
             read_in(Some("UTC0"), "07:30:00 +12:00"),
@@ -327,6 +336,14 @@ mod tests {
         assert_eq!(on_monday("yesterday"), at("2026-03-01T09:15:00Z"));
         assert_eq!(on_monday("last friday 14:30"), at("2026-02-27T14:30:00Z"));
         assert_eq!(on_monday("last monday 14:30"), at("2026-02-23T14:30:00Z"));
+        assert_eq!(on_monday("monday 08:30"), at("2026-03-02T08:30:00Z"));
+        assert_eq!(on_monday("last week 14:30"), at("2026-02-23T14:30:00Z"));
+        assert_eq!(on_monday("yesterday -1 hour"), at("2026-03-01T08:15:00Z"));
+        assert_eq!(on_monday("14:30 +1 day"), at("2026-03-03T14:30:00Z"));
+        assert_eq!(
+            on_monday("today - 1 month -2days +5 mins"),
+            at("2026-01-31T09:20:00Z")
+        );
     }
 
     #[test]
@@ -393,7 +410,10 @@ mod tests {
             "14:30 +0100 (UTC)",
             "Mon 14:30",
             "Mon 2026-03-01 14:30",
-            "1 Mar 26 14:30",
+            "26 Mar 01 14:30",
+            "14:30 2 days",
+            "2026-03-31 14:30 -1 month",
+            "14:30 -2000000000 years",
         ] {
             assert_eq!(berlin(text), Err(Refusal::Unknown), "{text}");
         }
