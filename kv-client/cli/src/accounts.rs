@@ -22,6 +22,7 @@ use super::{
     json,
     output::{print, table},
     password,
+    range_warning::note_range,
     ranges::bounds,
     text,
     values::{bytes_parser, range_end_parser},
@@ -324,6 +325,7 @@ impl Session {
                 permission,
                 keys,
             } => {
+                note_range(&keys.key, keys.range_end.as_ref());
                 let (key, range_end) = keys.bounds();
                 let kind = match permission {
                     Access::Read => Type::Read,

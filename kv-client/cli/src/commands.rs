@@ -16,7 +16,7 @@ use super::{
     lines::{self, INPUT_BYTES_MAX, SharedStdin},
     output::{self, RangeView, print},
     program::NODE_PROGRAM,
-    range_warning::{warn_of_range, warn_of_ranges},
+    range_warning::{note_range, warn_of_range, warn_of_ranges},
     rights::Needs,
     script, text,
 };
@@ -82,6 +82,7 @@ impl Session {
             ));
         }
         let answer = self.read(range, extra).await?;
+        note_range(&range.key, range.range_end.as_ref());
         let view = RangeView {
             keys_only: range.keys_only,
             count_only: range.count_only,

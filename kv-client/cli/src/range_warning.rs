@@ -1,9 +1,10 @@
-//! Warns before a range is deleted without `--range`. In `del alan turing`, the quotes around one key are probably missing.
+//! Warns if a second argument makes a range of a key. In `del alan turing`, the quotes around one key are probably missing.
 //!
 //! The deletion is not refused, because etcdctl accepts it and scripts rely on it.
 
 use std::{io::IsTerminal, time::Duration};
 
+use bytes::Bytes;
 use kv_client::Client;
 use kv_process::{errln, words::count};
 use kv_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
@@ -33,13 +34,24 @@ async fn count_keys(client: &Client, deletion: &DeleteRangeRequest) -> Option<us
     usize::try_from(client.range(request).await.ok()?.count).ok()
 }
 
-/// The same for a transaction, without numbers: it stays a single request, as in etcdctl.
+/// Warns about the deletions of a transaction. Their keys are not counted, so that the transaction stays a single request, as in etcdctl.
 pub(crate) async fn warn_of_ranges(deletions: &[DeleteRangeRequest]) {
     for deletion in deletions {
         warn(deletion, None);
     }
     if !deletions.is_empty() {
         pause().await;
+    }
+}
+
+/// Points out the range of a command that deletes nothing. Scripts get no such note, because their ranges are rarely typing errors.
+pub(crate) fn note_range(key: &[u8], range_end: Option<&Bytes>) {
+    if let Some(end) = range_end.filter(|end| !end.is_empty() && std::io::stderr().is_terminal()) {
+        errln!(
+            "note: two arguments select all keys from {} up to {}. Quote a key that contains spaces",
+            quoted(key),
+            quoted(end)
+        );
     }
 }
 

@@ -21,6 +21,7 @@ use super::{
     json,
     output::{print, push_kv, table},
     program::Program,
+    range_warning::note_range,
     ranges::bounds,
     text,
     values::{bytes_parser, parse_not_negative, range_end_parser},
@@ -121,6 +122,7 @@ impl Session {
 
     /// Runs one watch, and requests its progress whenever `asked` changes.
     async fn watch_one(&self, args: &WatchArgs, mut asked: watch::Receiver<()>) -> Outcome {
+        note_range(args.key.as_deref().unwrap_or_default(), args.range_end.as_ref());
         let program = args.program();
         let mut watch = self.client.watch(args.request()).await?;
         loop {
