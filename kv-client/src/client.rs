@@ -241,7 +241,11 @@ impl Client {
         C::Response::decode(response).map_err(not_understood)
     }
 
-    fn ask_encoded<'a>(&'a self, endpoint: &'a str, request: Encoded) -> BoxFuture<'a, Result<Bytes, Error>> {
+    pub(crate) fn ask_encoded<'a>(
+        &'a self,
+        endpoint: &'a str,
+        request: Encoded,
+    ) -> BoxFuture<'a, Result<Bytes, Error>> {
         Box::pin(async move {
             let connection = self.connection(endpoint)?;
             let call = |channel| request.clone().send(channel);
@@ -250,7 +254,7 @@ impl Client {
     }
 }
 
-fn not_understood(error: prost::DecodeError) -> Error {
+pub(crate) fn not_understood(error: prost::DecodeError) -> Error {
     Error::Rejected {
         code: Code::Internal,
         message: format!("cannot decode the response: {error}"),

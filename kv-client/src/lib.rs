@@ -13,6 +13,7 @@ mod config;
 mod connection;
 mod cursor;
 mod documents;
+mod downgrade;
 mod election;
 mod endpoint;
 mod error;
@@ -71,6 +72,7 @@ pub mod internals {
         classify::{Failure, Kind},
         client::{client_with, connect_with},
         connection::{Channel, Connection, DialError, Dialer, SendError},
+        downgrade::{Downgrade, status_with_downgrade},
         endpoint::Endpoint,
         key_range::ZERO,
         options::Options,

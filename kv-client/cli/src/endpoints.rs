@@ -52,12 +52,12 @@ impl Session {
     pub(super) async fn status(&self, args: EndpointArgs, default: WriteOut) -> Outcome {
         let client = &self.client;
         let answers = ask(&self.endpoints(args).await?, |endpoint| async move {
-            client.status(&endpoint).await
+            kv_client::internals::status_with_downgrade(client, &endpoint).await
         })
         .await;
         let all: Vec<output::StatusOf<'_>> = answers
             .iter()
-            .map(|answer| (answer.endpoint.as_str(), answer.shown()))
+            .map(|answer| (answer.endpoint.as_str(), answer.shown().map(|(status, _)| status)))
             .collect();
         let json = || {
             let form = |(endpoint, answer): &output::StatusOf<'_>| json::status(endpoint, answer);
@@ -71,7 +71,7 @@ impl Session {
         )?;
         verdict(&answers, "the ERRORS column shows the reason")?;
         let mut statuses = answers.iter().filter_map(|answer| answer.result.as_ref().ok());
-        if statuses.any(|status| status.leader == 0) {
+        if statuses.any(|(status, _)| status.leader == 0) {
             let hint = "a majority of the nodes must be running and reach each other";
             return Err(Failure::new(Exit::NoQuorum, "a node has no leader", hint));
         }

@@ -3,6 +3,7 @@
 use std::fmt::{Display, Write};
 use std::ops::Range;
 
+use kv_client::internals::Downgrade;
 use kv_process::plain::Plain;
 use kv_proto::authpb::Permission;
 use kv_proto::etcdserverpb::response_op::Response as Op;
@@ -126,7 +127,7 @@ impl Fields {
     }
 
     /// One endpoint's status.
-    pub(super) fn status(self, endpoint: &str, answer: &StatusResponse) -> Fields {
+    pub(super) fn status(self, endpoint: &str, (answer, downgrade): &(StatusResponse, Downgrade)) -> Fields {
         self.header(answer.header.as_ref())
             .quoted("Version", answer.version.as_bytes())
             .quoted("StorageVersion", answer.storage_version.as_bytes())
@@ -140,9 +141,8 @@ impl Fields {
             .plain("RaftAppliedIndex", answer.raft_applied_index)
             .plain("Errors", format_args!("[{}]", answer.errors.join(" ")))
             .quoted("Endpoint", endpoint.as_bytes())
-            // Quorate has no downgrade mode, so its nodes always send these values, and the response type has no such field.
-            .quoted("DowngradeTargetVersion", b"")
-            .plain("DowngradeEnabled", false)
+            .quoted("DowngradeTargetVersion", downgrade.target_version.as_bytes())
+            .plain("DowngradeEnabled", downgrade.enabled)
             .end()
     }
 

@@ -1,0 +1,56 @@
+//! The downgrade state in the status of etcd 3.6 and later. The released `StatusResponse` cannot gain a field for it.
+
+use kv_proto::etcdserverpb::{StatusRequest, StatusResponse};
+use prost::Message;
+
+use crate::{Client, Error, call::Encoded, client::not_understood};
+
+/// etcd's `DowngradeInfo`.
+#[derive(Clone, PartialEq, Message)]
+pub struct Downgrade {
+    /// Whether a downgrade is in progress.
+    #[prost(bool, tag = "1")]
+    pub enabled: bool,
+    /// The version after the downgrade.
+    #[prost(string, tag = "2")]
+    pub target_version: String,
+}
+
+#[derive(Message)]
+struct LaterFields {
+    #[prost(message, optional, tag = "13")]
+    downgrade: Option<Downgrade>,
+}
+
+/// Returns the status of one endpoint with its downgrade state.
+///
+/// # Errors
+/// As [`Client::status`].
+pub async fn status_with_downgrade(
+    client: &Client,
+    endpoint: &str,
+) -> Result<(StatusResponse, Downgrade), Error> {
+    let response = client
+        .ask_encoded(endpoint, Encoded::new(&StatusRequest {}, false))
+        .await?;
+    decode(&response).map_err(not_understood)
+}
+
+fn decode(response: &[u8]) -> Result<(StatusResponse, Downgrade), prost::DecodeError> {
+    let downgrade = LaterFields::decode(response)?.downgrade.unwrap_or_default();
+    Ok((StatusResponse::decode(response)?, downgrade))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_downgrade_is_read_beside_the_released_fields() {
+        let (status, downgrade) = decode(b"\x12\x053.6.0\x6a\x09\x08\x01\x12\x053.5.0").unwrap();
+        assert_eq!(status.version, "3.6.0");
+        assert!(downgrade.enabled);
+        assert_eq!(downgrade.target_version, "3.5.0");
+        assert_eq!(decode(b"\x12\x053.5.0").unwrap().1, Downgrade::default());
+    }
+}
