@@ -35,10 +35,21 @@ COPY --from=builder /out/quorate /usr/local/bin/quorate
 # etcd's image has no entrypoint, so commands that were written for it begin with the program. Without a command, a node
 # runs. Its defaults are variables, because flags would override the container's ETCD_… and QUORATE_… variables.
 # Data in /var/lib/quorate wins: earlier images stored it there whatever the variables said.
-# The script is written here, because the context of a prebuilt binary has no other file.
+# With USE_CONTAINER_NAME, a node or web app is named after its Compose container, such as quorate-kv-node-1, instead of the
+# container's ID. Only Docker's DNS server knows that name. A name without a replica number may not be unique, and is ignored.
+# The scripts are written here, because the context of a prebuilt binary has no other file.
 RUN cd /usr/local/bin \
     && for link in kv-client kv-node loadbalancer webapp etcd etcdctl; do ln -s quorate $link; done \
     && printf '%s\n' '#!/bin/sh' \
+        '[ -n "${USE_CONTAINER_NAME:-}" ] || exec uname -n' \
+        'address=$(getent -s files hosts "$(uname -n)")' \
+        'found=$(timeout 2 getent -s dns hosts "${address%% *}")' \
+        'echo "${found##* }" | cut -d . -f 1 | grep -E "[a-z][-_][0-9]+$" || uname -n' >instance-name \
+    && printf '%s\n' '#!/bin/sh' \
+        'case ${USE_CONTAINER_NAME:+${1:-}} in' \
+        '    node) export QUORATE_NAME="${QUORATE_NAME:-${ETCD_NAME:-$(instance-name)}}" ;;' \
+        '    web) export QUORATE_HOST_NAME="${QUORATE_HOST_NAME:-$(instance-name)}" ;;' \
+        'esac' \
         'case ${1:-} in quorate | kv-client | kv-node | loadbalancer | webapp | etcd | etcdctl | /usr/local/bin/*) exec "$@" ;; esac' \
         '[ $# = 0 ] || exec quorate "$@"' \
         'export ETCD_DATA_DIR="${ETCD_DATA_DIR:-/var/lib/quorate}"' \
@@ -46,7 +57,7 @@ RUN cd /usr/local/bin \
         'export ETCD_LISTEN_PEER_URLS="${ETCD_LISTEN_PEER_URLS:-http://0.0.0.0:2380}"' \
         '[ ! -e /var/lib/quorate/identity.json ] && [ ! -e /var/lib/quorate/identity.copy ] || exec quorate node --data-dir /var/lib/quorate' \
         'exec quorate node' >entrypoint \
-    && chmod 0755 entrypoint
+    && chmod 0755 entrypoint instance-name
 # Owned by the user that runs the servers. New volumes that are mounted here get the same owner.
 COPY --from=builder --chown=10001:10001 /out/data /var/lib/quorate
 USER 10001:10001

@@ -31,7 +31,9 @@ services:
     <<: *quorate
     # Only here, because concurrent builds of one image collide. The other services depend on this one.
     build: .
-    # All replicas have the same command. Each derives its name and addresses from its host name, and `kv-node` resolves
+    environment:
+      USE_CONTAINER_NAME: "true"
+    # All replicas have the same command. Each derives its name and addresses from its container, and `kv-node` resolves
     # to all replicas. A replica cannot know whether it is stopped temporarily or scaled away. Therefore it leaves the
     # cluster when it stops, unless too few voters would remain, and joins again when it is restarted.
     command:
@@ -83,6 +85,7 @@ services:
     <<: *quorate
     environment:
       QUORATE_USER: ${QUORATE_WEB_USER:-}
+      USE_CONTAINER_NAME: "true"
     command:
       - web
       - --listen=0.0.0.0:3000

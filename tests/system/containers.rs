@@ -31,8 +31,6 @@ const INSPECT_PAUSE: Duration = Duration::from_millis(500);
 const REAP_AFTER: &str = "5s";
 /// Clients that write during the test.
 const CLIENTS: usize = 4;
-/// A container's host name consists of this many characters from the start of its ID.
-const HOST_NAME_LENGTH: usize = 12;
 
 /// Runs a command and returns its standard output. Panics with its output if it fails.
 fn run(command: &mut Command) -> String {
@@ -228,7 +226,8 @@ impl Project {
     /// Waits until these nodes are the voters, and there are no other members.
     async fn voters_are(&self, nodes: &[(String, String)]) {
         let client = Client::new(Config::new(nodes.iter().map(|(_, endpoint)| endpoint.clone()))).unwrap();
-        let mut expected: Vec<&str> = nodes.iter().map(|(id, _)| &id[..HOST_NAME_LENGTH]).collect();
+        let name = |id: &str| docker(&["inspect", "--format", "{{slice .Name 1}}", id]);
+        let mut expected: Vec<String> = nodes.iter().map(|(id, _)| name(id)).collect();
         expected.sort_unstable();
         eventually("the members are the containers", WITHIN, || async {
             let list = client
@@ -536,6 +535,7 @@ async fn containers_keep_names_through_kill_scale_and_restart() {
         "--command-timeout=60s",
     ]);
     assert!(stored.contains("Ada"), "{stored}");
+    assert!(stored.contains(&format!("{}-webapp-", project.name)), "{stored}");
 
     let leader = project.leader().await;
     docker(&["kill", &leader]);

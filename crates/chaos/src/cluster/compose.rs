@@ -100,8 +100,7 @@ impl Project {
 pub(crate) fn node(container: Container) -> anyhow::Result<Node> {
     let client_url = container.client_url()?;
     Ok(Node {
-        // The member name is the host name of the container.
-        name: container.inspect("{{.Config.Hostname}}")?,
+        name: container.member_name()?,
         client: asker(&client_url)?,
         client_url,
         body: Body::Container(container),
@@ -143,6 +142,11 @@ async fn any_answers<T>(attempts: Vec<impl Future<Output = io::Result<T>>>, with
 impl Container {
     fn inspect(&self, format: &str) -> anyhow::Result<String> {
         run(&["docker", "inspect", "--format", format, &self.id])
+    }
+
+    /// In images of earlier releases, which lack `instance-name`, a member has the host name of its container.
+    fn member_name(&self) -> anyhow::Result<String> {
+        run(&["docker", "exec", &self.id, "instance-name"]).or_else(|_| self.inspect("{{.Config.Hostname}}"))
     }
 
     fn check_running(&self) -> anyhow::Result<()> {
