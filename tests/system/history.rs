@@ -290,6 +290,33 @@ async fn reads_are_audited_on_request_and_busy_clients_are_named() {
 }
 
 #[tokio::test]
+async fn only_a_terminal_is_told_that_two_arguments_are_a_range() {
+    let mut cluster = Launcher::new(1).prepare();
+    cluster.nodes[0].start_again();
+    cluster.ready().await;
+    let url = cluster.urls().remove(0);
+    let person = Person(&url, "");
+    person.run("role add readers");
+    for line in [
+        "get alan turing",
+        "role grant-permission readers read alan turing",
+    ] {
+        assert_eq!(person.output(line).stderr, b"");
+        // util-linux's `script` runs a command in a pseudoterminal.
+        let command = format!("\"$PROGRAM\" {line} --endpoints {url} --command-timeout 60s");
+        let mut script = Command::new("script");
+        script
+            .args(["-qec", &command, "/dev/null"])
+            .env("PROGRAM", env!("CARGO_BIN_EXE_quorate"));
+        let shown = String::from_utf8(script.output().unwrap().stdout).unwrap();
+        assert!(
+            shown.contains(r#"all keys from "alan" up to "turing""#),
+            "{shown}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn an_unquoted_name_and_a_time_are_explained() {
     let mut cluster = Launcher::new(1).prepare();
     cluster.nodes[0].start_again();
