@@ -16,7 +16,7 @@ Starts COMMAND, and announces it once it passes the balancer's health check. The
 withdrawn when the command ends. Without COMMAND, announces a server that is already running, until interrupted.
 
 On SIGTERM or Ctrl-C, withdraws the announcement, lets requests finish, and then passes the signal on. SIGHUP, SIGQUIT, SIGUSR1, \
-SIGUSR2 and SIGWINCH are passed on at once.
+SIGUSR2 and SIGWINCH are forwarded immediately.
 
 Exits with the command's exit code, or 128 plus the signal that ended it. Otherwise 1 if the store rejects the announcement, 2 for \
 invalid flags, and 126 or 127 if the command cannot be run.

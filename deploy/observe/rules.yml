@@ -186,7 +186,7 @@ groups:
         labels: {severity: critical}
         annotations:
           runbook_url: docs/operating/runbooks.md#quoratedatadiffer
-          summary: The data of a member differ from those of the others, so the cluster rejects all changes.
+          summary: A member's data differs from the other members' data, so the cluster rejects all changes.
           description: >-
             `quorate alarm list` shows the member. Remove it (`quorate member remove`), run `quorate alarm disarm`, move its data
             directory aside, and add it again.

@@ -149,9 +149,9 @@ fn explain_tls(error: &Error) -> String {
 }
 
 /// In the error for a certificate of the CA that `quorate certs` makes for members.
-pub const FROM_PEER_CA: &str = "it is that of a node's peer port";
+pub const FROM_PEER_CA: &str = "it belongs to a node's peer port";
 /// The same for the CA of clients.
-pub const FROM_CLIENT_CA: &str = "it is that of a port for clients";
+pub const FROM_CLIENT_CA: &str = "it belongs to a client port";
 /// The most characters of a name that the other side has chosen.
 const NAME_CHARS_MAX: usize = 100;
 

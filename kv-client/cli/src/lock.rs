@@ -33,7 +33,7 @@ pub struct LockArgs {
     /// The name of the lock
     #[arg(value_parser = bytes_parser())]
     pub name: Bytes,
-    /// Seconds after which others can take the lock if this program stops responding
+    /// Seconds after which others can take the lock if this process stops responding
     #[arg(long, value_name = "TTL", default_value_t = 10, value_parser = parse_positive)]
     pub ttl: i64,
     /// A command to run, with its arguments
@@ -53,7 +53,7 @@ pub struct ElectArgs {
     /// Do not take part; print each leader and the values that it publishes
     #[arg(short, long)]
     pub listen: bool,
-    /// Seconds after which others can lead if this program stops responding
+    /// Seconds after which others can lead if this process stops responding
     #[arg(long, value_name = "TTL", default_value_t = 60, value_parser = parse_positive)]
     pub ttl: i64,
 }

@@ -53,7 +53,7 @@ The TLS flags apply to both clusters; --cacert can contain several CAs. A backup
 copied.
 
 Without --cutover, copies etcd and follows it. Let it run, and run the command with --cutover in another terminal to switch \
-over. Then stop etcd at once: it rejects all writes, but still answers reads, from data that no longer changes.";
+over. Then stop etcd immediately: it rejects all writes, but still answers reads, from data that no longer changes.";
 
 /// Pause before a change is sent again, or a comparison repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);

@@ -271,7 +271,7 @@ pub struct Args {
     pub(crate) copies: CopyFlags,
     #[command(flatten)]
     pub(crate) compatibility: CompatibilityFlags,
-    /// At startup, compare this member's data with that of the other members
+    /// At startup, compare this member's data with the other members' data
     #[arg(
         long,
         alias = "experimental-initial-corrupt-check",

@@ -584,7 +584,7 @@ impl Node {
                 return why;
             }
             match &*refused.borrow_and_update() {
-                Some(Refused::Never(why)) => return format!("the cluster refuses this node: {why}"),
+                Some(Refused::Never(why)) => return format!("the cluster rejects this node: {why}"),
                 Some(Refused::Removed) => return REMOVED.to_owned(),
                 None => {}
             }

@@ -20,7 +20,7 @@ cluster_runs() {
 # The first $FOUNDERS pods found a cluster if all their volumes are empty, and they see none. So they must be a majority of all pods.
 number=${POD##*-}
 if [ "$number" -ge $((2 * FOUNDERS - 1)) ]; then
-    echo "$POD may not join: the release was installed with $FOUNDERS node(s), which would found a second cluster if they lost" \
+    echo "$POD may not join: the release was installed with $FOUNDERS node(s), which would bootstrap a second cluster if they lost" \
         "their volumes. Raise replicaCount with Helm, instead of scaling with kubectl." >&2
     exit 1
 fi
@@ -28,7 +28,7 @@ fi
 case ",${MEMBERS:-}" in *",$POD="*) ;; *) SNAPSHOT= ;; esac
 if [ -z "$SNAPSHOT" ]; then
     until [ "$number" -lt "$FOUNDERS" ] || cluster_runs; do
-        echo "Waiting for a node to be ready, because only the first $FOUNDERS may found the cluster."
+        echo "Waiting for a node to be ready, because only the first $FOUNDERS may bootstrap the cluster."
         sleep 2
     done
     exit 0

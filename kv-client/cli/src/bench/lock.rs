@@ -22,7 +22,7 @@ use crate::{Exit, Failure, Global, WriteOut, parse_duration, print, values::Grou
 const TTL: Duration = Duration::from_secs(120);
 
 const HELP: &str = "\
-Each client has a lease, takes the lock through the Lock service, and releases it at once. The latency includes the wait \
+Each client has a lease, takes the lock through the Lock service, and releases it immediately. The latency includes the wait \
 for the other clients, so raise --command-timeout for hundreds of them. The leases are revoked afterwards.
 Ctrl-C ends the load and prints the results so far.";
 

@@ -411,7 +411,7 @@ fn founded(local: &Arc<Mutex<Local>>, own: &BootstrapStatus) -> Result<Option<St
     };
     tracing::info!(
         cluster_id = format!("{:x}", ballot.cluster_id),
-        "all founders agree"
+        "all initial members agree to bootstrap the cluster"
     );
     local.update(|identity| {
         identity.cluster_id = Some(ballot.cluster_id);

@@ -209,7 +209,7 @@ pub enum BootstrapError {
         other_url: String,
     },
     /// The cluster rejected this node's claim to the member ID that was reserved for it.
-    #[error("the cluster refuses this node: {0}")]
+    #[error("the cluster rejects this node: {0}")]
     ClaimRefused(String),
 }
 

@@ -94,7 +94,7 @@ async fn ask(node: &Node, client: &ControlClient, leader: &Member) -> Option<All
         match client.call::<Option<u64>>(url, CALL, &question, limit).await {
             Ok(bytes) => return bytes.map(Allowance::Fixed),
             Err(ControlError::Unsupported { .. }) => return Some(Allowance::Open),
-            Err(error) => tracing::debug!(%error, "cannot ask the leader for the quota's allowance"),
+            Err(error) => tracing::debug!(%error, "cannot ask the leader for the quota exemption"),
         }
     }
     None
@@ -110,7 +110,7 @@ async fn save(local: &Arc<Mutex<Local>>, allowance: Allowance) -> bool {
     };
     let saved = spawn_blocking(update).await;
     if let Ok(Err(error)) = &saved {
-        tracing::warn!(%error, "cannot save the quota's allowance yet");
+        tracing::warn!(%error, "cannot yet save how much memory is exempt from the quota");
     }
     matches!(saved, Ok(Ok(())))
 }
