@@ -14,6 +14,8 @@ pub(super) fn page(tree: &Command) -> String {
     let mut client = kv_cli::internals::Cli::parser("quorate");
     client.build();
     let shared: Vec<_> = documented(&client).filter(|arg| arg.is_global_set()).collect();
+    let bench = tree.find_subcommand("bench").unwrap();
+    let bench_put = bench.find_subcommand("put").unwrap();
     let mut parts = vec![
         NOTICE.to_owned(),
         "# Commands and flags".to_owned(),
@@ -27,16 +29,16 @@ pub(super) fn page(tree: &Command) -> String {
     parts.extend(
         descendants(tree)
             .into_iter()
-            .flat_map(|command| section(command, &shared)),
+            .flat_map(|command| section(command, &shared, bench_put)),
     );
     parts.join("\n\n") + "\n"
 }
 
-/// A link to the section of a command in `page`.
-pub(super) fn link(command: &Command, page: &str) -> String {
+/// A link to the section of a command.
+fn link(command: &Command) -> String {
     let path = path(command);
     let name = path.trim_start_matches("quorate ");
-    format!("[{}]({page}#{})", code(name), path.replace(' ', "-"))
+    format!("[{}](#{})", code(name), path.replace(' ', "-"))
 }
 
 fn is_top_level(command: &Command) -> bool {
@@ -46,7 +48,7 @@ fn is_top_level(command: &Command) -> bool {
 fn index(tree: &Command) -> String {
     let row = |command: &Command| {
         let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-        [link(command, ""), text(&about)]
+        [link(command), text(&about)]
     };
     let commands = descendants(tree)
         .into_iter()
@@ -54,8 +56,8 @@ fn index(tree: &Command) -> String {
     table(["command", "purpose"], &commands.map(row).collect::<Vec<_>>())
 }
 
-/// `shared` are the flags of all client commands, which are listed only once.
-fn section(command: &Command, shared: &[&Arg]) -> Vec<String> {
+/// `shared` are the flags of all client commands, which are listed only once. So are the flags of `base`, if the command has them all.
+fn section(command: &Command, shared: &[&Arg], base: &Command) -> Vec<String> {
     let level = if is_top_level(command) { "##" } else { "###" };
     let mut parts = vec![format!("{level} {}", path(command))];
     let about = command.get_long_about().or(command.get_about());
@@ -67,7 +69,12 @@ fn section(command: &Command, shared: &[&Arg]) -> Vec<String> {
     parts.push(block(&usage(command)));
 
     let is_shared = |arg: &&Arg| arg.is_global_set() && shared.iter().any(|other| row(other) == row(arg));
-    let (inherited, own): (Vec<_>, Vec<_>) = documented(command).partition(is_shared);
+    let (inherited, mut own): (Vec<_>, Vec<_>) = documented(command).partition(is_shared);
+    let extends_base = path(command) != path(base) && documented(base).all(|arg| has_flag(command, arg));
+    if extends_base {
+        own.retain(|arg| !has_flag(base, arg));
+        parts.push(format!("The flags and notes of {} apply.", link(base)));
+    }
     let mut headings = Vec::new();
     for heading in [None]
         .into_iter()
@@ -86,12 +93,18 @@ fn section(command: &Command, shared: &[&Arg]) -> Vec<String> {
         parts.extend(heading.map(|heading| format!("**{heading}**")));
         parts.extend((!below.is_empty()).then(|| flags(&below)));
     }
-    if !inherited.is_empty() && !command.has_subcommands() {
+    if !inherited.is_empty() && is_top_level(command) {
         parts
             .push("Also takes the [flags of all client commands](#flags-of-all-client-commands).".to_owned());
     }
-    parts.extend(paragraphs(&own_notes(command)));
+    if !extends_base || own_notes(command) != own_notes(base) {
+        parts.extend(paragraphs(&own_notes(command)));
+    }
     parts
+}
+
+fn has_flag(command: &Command, arg: &Arg) -> bool {
+    documented(command).any(|other| row(other) == row(arg))
 }
 
 /// The notes of a command, without those that all client commands end with.

@@ -1,63 +1,24 @@
-//! docs/reference/variables.md: every environment variable, with the flag that it sets.
-
-use std::collections::BTreeMap;
+//! docs/reference/variables.md: the environment variables that the page of commands does not show.
 
 use clap::Command;
 use kv_node::cli::like_etcd;
 
-use super::commands::link;
-use super::markdown::{code, table};
-use super::{descendants, documented};
+use super::documented;
+use super::markdown::code;
 
-/// The page, with a placeholder for each table.
+/// The page, with a placeholder for etcd's variables.
 const TEMPLATE: &str = include_str!("variables.md.in");
-const CLIENT: &str = "[all client commands](commands.md#flags-of-all-client-commands)";
 
 pub(super) fn page(tree: &Command) -> String {
-    let of_node = like_etcd::variables(tree.find_subcommand(crate::cli::NODE).unwrap());
-    let (mut own, mut etcdctl) = (Vec::new(), Vec::new());
-    for ((variable, flag), commands) in readers(tree) {
-        let of_etcd = format!("ETCD_{}", flag.replace('-', "_").to_uppercase());
-        let is_read =
-            commands.iter().any(|link| link.contains("#quorate-node")) && of_node.contains(&of_etcd);
-        let (name, flag, commands) = (code(&variable), code(&format!("--{flag}")), commands.join(", "));
-        match variable.starts_with("ETCDCTL_") {
-            true => etcdctl.push([name, flag, commands]),
-            false => own.push([
-                name,
-                flag,
-                commands,
-                if is_read { code(&of_etcd) } else { String::new() },
-            ]),
-        }
-    }
-    TEMPLATE
-        .replace(
-            "{{own}}",
-            &table(["variable", "flag", "commands", "a node also reads"], &own),
-        )
-        .replace("{{etcdctl}}", &table(["variable", "flag", "commands"], &etcdctl))
-}
-
-/// For each variable and its flag, links to the commands that have them.
-fn readers(tree: &Command) -> BTreeMap<(String, String), Vec<String>> {
-    let mut readers = BTreeMap::<_, Vec<_>>::new();
-    for command in descendants(tree) {
-        for arg in documented(command) {
-            let (Some(variable), Some(flag)) = (arg.get_env(), arg.get_long()) else {
-                continue;
-            };
-            let reader = match arg.is_global_set() && variable.to_string_lossy().starts_with("ETCDCTL_") {
-                true => CLIENT.to_owned(),
-                false => link(command, "commands.md"),
-            };
-            let known = readers
-                .entry((variable.display().to_string(), flag.to_owned()))
-                .or_default();
-            if !known.contains(&reader) {
-                known.push(reader);
-            }
-        }
-    }
-    readers
+    let node = tree.find_subcommand(crate::cli::NODE).unwrap();
+    let accepted = like_etcd::variables(node);
+    let mut names: Vec<String> = documented(node)
+        .filter(|arg| arg.get_env().is_some())
+        .filter_map(|arg| arg.get_long())
+        .map(|flag| format!("ETCD_{}", flag.replace('-', "_").to_uppercase()))
+        .filter(|name| accepted.contains(name))
+        .collect();
+    names.sort();
+    let items: Vec<String> = names.iter().map(|name| format!("- {}", code(name))).collect();
+    TEMPLATE.replace("{{etcd}}", &items.join("\n"))
 }
