@@ -28,8 +28,8 @@ methods:
     example: {revision: "1"}
 
   Watch:
-    summary: Follow changes of keys
-    description: The body can contain several requests, one after the other. The responses continue after its end.
+    summary: Watch keys for changes
+    description: The body can contain several requests, one after the other. Responses continue after the body ends.
     x-access: keys
     example: {create_request: {key: Zm9v}}
 
@@ -38,7 +38,7 @@ methods:
     x-access: user
     example: {TTL: "600", ID: "7"}
   LeaseRevoke:
-    summary: End a lease, and delete its keys
+    summary: Revoke a lease, and delete its keys
     x-access: keys
     example: {ID: "7"}
   LeaseKeepAlive:
@@ -70,13 +70,13 @@ methods:
     summary: List the members
     x-access: user
   MemberPromote:
-    summary: Make a learner a voter
+    summary: Promote a learner to voter
     x-access: root
     example: {ID: "1234"}
 
   Alarm:
     summary: List, raise or clear alarms
-    description: Raising and clearing require the role root.
+    description: Raising and clearing require the root role.
     x-access: user
     example: {action: GET}
   Status:
@@ -100,7 +100,7 @@ methods:
     x-access: root
     example: {targetID: "1234"}
   Downgrade:
-    summary: Always refused, as there is no cluster version to lower
+    summary: Always rejected, because there is no cluster version to downgrade
     x-access: root
     example: {action: VALIDATE, version: "3.4"}
 
@@ -141,11 +141,11 @@ methods:
     x-access: root
     example: {name: ann, password: another secret}
   UserGrantRole:
-    summary: Give a role to a user
+    summary: Grant a role to a user
     x-access: root
     example: {user: ann, role: reader}
   UserRevokeRole:
-    summary: Take a role from a user
+    summary: Revoke a role from a user
     x-access: root
     example: {name: ann, role: reader}
   RoleAdd:
@@ -169,7 +169,7 @@ methods:
     x-access: root
     example: {name: reader, perm: {permType: READ, key: Zm9v}}
   RoleRevokePermission:
-    summary: Take a permission from a role
+    summary: Revoke a permission from a role
     x-access: root
     example: {role: reader, key: Zm9v}
 
@@ -200,14 +200,14 @@ methods:
     x-access: keys
     example: {name: am9i}
   Resign:
-    summary: Give up the leadership of an election
+    summary: Resign as the leader of an election
     x-access: keys
     example: {leader: {name: am9i, key: am9iLzc=, rev: "2", lease: "7"}}
 
 # By `Message.field`, or by `field` for all messages.
 fields:
   range_end: >-
-    The first key after the range; without it, only `key` is meant. `AA==` means all keys from `key` on. For a prefix, add one to
+    The first key after the range; without it, only `key` is selected. `AA==` means all keys from `key` on. For a prefix, add one to
     its last byte.
   lease: The ID of a lease.
   TTL: In seconds.
@@ -216,7 +216,7 @@ fields:
   RangeRequest.limit: Maximum number of keys; 0 means all.
   RangeRequest.revision: The revision to read; 0 means the current one.
   RangeRequest.serializable: Read this node's copy, which needs no quorum but can be stale.
-  RangeResponse.count: The number of keys in the range, whatever the limit.
+  RangeResponse.count: The number of keys in the range, regardless of the limit.
   PutRequest.ignore_value: Keep the current value.
   PutRequest.ignore_lease: Keep the current lease.
   WatchCreateRequest.start_revision: The first revision to report; 0 means the next one.

@@ -9,7 +9,7 @@ info:
   version: set by mod.rs
   description: |
     A node serves these routes on its client port (2379 by default), and so does the balancer in front of it. Any node accepts any
-    request. Every `GET` also works as `HEAD`. Later releases may add fields to responses, and values to fields that are text.
+    request. Every `GET` also works as `HEAD`. Later releases may add fields to responses, and new values to string fields.
 
     ### Authentication
 
@@ -20,7 +20,7 @@ info:
     | --- | --- |
     | anyone | needs no token |
     | user | every user |
-    | keys | users with permission for the keys concerned |
+    | keys | users with permission for the affected keys |
     | root | users with the role `root` |
 
     ### Errors and their outcome
@@ -32,20 +32,20 @@ info:
     Below `/v3`, an error is etcd's `{"error": TEXT, "code": GRPC_CODE, "message": TEXT}`, which states no outcome. After a status of
     500 or more, treat the outcome of a write as unknown: a timeout has the same status 503 as a missing leader.
 
-    Any route can refuse a browser: with 403 `another_origin` unless `--cors` allows the page, and with 421 `unknown_host` unless
+    Any route can reject a browser's request: with 403 `another_origin` unless `--cors` allows the page, and with 421 `unknown_host` unless
     the host name is the node's own or in `--host-whitelist`.
 
     ### Times
 
-    Below `/v1`, a time can stand for the revision that was the current one then: a time ago (`10m`, `2d12h`), RFC 3339
-    (`2026-03-01T14:30:00Z`), or seconds since 1970 (`@1772375400`). A time more than a minute ahead gets 400 `future_time`,
-    one that may mean several revisions, because a clock has gone back, 400 `time_ambiguous`, and
-    one whose revision is not known gets 410 `time_unknown`. Looking up a time needs a quorum, even for a serializable read.
+    Below `/v1`, you can select a revision by its time. Use a relative time (`10m`, `2d12h`), RFC 3339
+    (`2026-03-01T14:30:00Z`), or Unix time (`@1772375400`). A time more than a minute ahead returns 400 `future_time`.
+    If a clock was set back and several revisions match, the error is 400 `time_ambiguous`.
+    If the revision is unknown, it is 410 `time_unknown`. Looking up a time needs a quorum, even for a serializable read.
 
     ### Limits
 
-    A key and its value may have `--max-request-bytes` together (1.5 MiB by default). A request, including the upload of its body,
-    may take `--request-timeout` (5 s by default). Streams, and the wait for a lock or an election, have no time limit.
+    A key and its value together are limited to `--max-request-bytes` (1.5 MiB by default). A request, including the upload of its body,
+    times out after `--request-timeout` (5 s by default). Streams, and the wait for a lock or an election, have no timeout.
 
     ### etcd's JSON gateway
 
@@ -58,13 +58,13 @@ security:
   - {}
   - token: []
 tags:
-  - {name: Keys, description: "Each key has a path, and values are sent as they are."}
+  - {name: Keys, description: "Each key has a path, and values are sent as raw bytes."}
   - {name: Cluster, description: "The state of the whole cluster. IDs are hexadecimal."}
   - {name: Probes, description: "The state of the node that responds."}
   - {name: etcd KV, description: "Ranges and transactions."}
   - {name: etcd Watch, description: "Changes as they happen."}
   - {name: etcd Lease, description: "Keys that expire."}
-  - {name: etcd Lock, description: "Locks that end with a lease."}
+  - {name: etcd Lock, description: "Locks that are released when their lease expires."}
   - {name: etcd Election, description: "Leader elections for applications."}
   - {name: etcd Cluster, description: "Members. IDs are decimal."}
   - {name: etcd Maintenance, description: "Alarms, backups and checksums."}
@@ -92,7 +92,7 @@ paths:
         - {$ref: "#/components/parameters/Last-Event-ID"}
         - name: decode
           in: query
-          description: Return an object of Kubernetes as text, with a line for each field. Other values are unchanged.
+          description: Return a Kubernetes object as text, with a line for each field. Other values are unchanged.
           allowEmptyValue: true
           schema: {type: boolean}
         - name: If-None-Match
@@ -101,7 +101,7 @@ paths:
           schema: {type: string}
       responses:
         "200":
-          description: The value; with `watch`, its changes, without these headers.
+          description: The value. With `watch`, the response is an event stream without these headers.
           headers:
             ETag: {$ref: "#/components/headers/ETag"}
             Quorate-Revision: {$ref: "#/components/headers/Quorate-Revision"}
@@ -110,7 +110,7 @@ paths:
             Quorate-Version: {description: The number of writes since then., required: true, schema: {type: integer}}
             Quorate-Lease: {description: "The ID of its lease, if it has one.", schema: {type: integer}}
           content: {application/octet-stream: {}, text/event-stream: {}}
-        "304": {description: The key still has an ETag of `If-None-Match`.}
+        "304": {description: The key's ETag matches `If-None-Match`.}
         "404": {$ref: "#/components/responses/KeyNotFound"}
         "400": {$ref: "#/components/responses/BadRequest"}
         "401": {$ref: "#/components/responses/Unauthorized"}
@@ -148,7 +148,7 @@ paths:
             Quorate-Mod-Revision: {$ref: "#/components/headers/Quorate-Mod-Revision"}
           content: {application/json: {schema: {$ref: "#/components/schemas/Written"}}}
         "201":
-          description: The key was created, as `If-None-Match` demanded.
+          description: The key was created, as required by `If-None-Match`.
           headers:
             ETag: {$ref: "#/components/headers/ETag"}
             Quorate-Revision: {$ref: "#/components/headers/Quorate-Revision"}
@@ -220,7 +220,7 @@ paths:
         - name: delimiter
           in: query
           description: >-
-            List one level, like a folder: keys that contain the delimiter after the prefix are grouped in `prefixes`. This takes the
+            List one level, like a directory: keys that contain the delimiter after the prefix are grouped in `prefixes`. This takes the
             same time however many keys there are below.
           schema: {type: string, minLength: 1}
         - {$ref: "#/components/parameters/rev"}
@@ -230,7 +230,7 @@ paths:
         - {$ref: "#/components/parameters/Last-Event-ID"}
       responses:
         "200":
-          description: A page; with `delimiter`, a level; with `watch`, the changes.
+          description: A page of keys, or an event stream with `watch`.
           headers:
             Quorate-Revision: {$ref: "#/components/headers/Quorate-Revision"}
           content:
@@ -253,13 +253,13 @@ paths:
       tags: [Keys]
       summary: Show who changed keys, and when
       description: >-
-        Lists the revisions that wrote any of the keys, the newest first. A page has fewer than `limit` revisions if they could list
+        Lists the revisions that wrote any of the keys, newest first. A page has fewer than `limit` revisions if they could list
         more than 20,000 keys, and ends early once its values reach 4 MiB.
       x-access: keys
       parameters:
         - name: key
           in: query
-          description: The key. Either this or `prefix` is needed.
+          description: The key. Either this or `prefix` is required.
           schema: {type: string, minLength: 1}
           example: greeting
         - name: prefix
@@ -272,7 +272,7 @@ paths:
           schema: {anyOf: [{type: integer, format: int64, minimum: 1}, {type: string}]}
         - name: until
           in: query
-          description: Only up to this revision or time. For the next page, the `next` of the previous one.
+          description: Only up to this revision or time. To get the next page, pass the previous page's `next`.
           schema: {anyOf: [{type: integer, format: int64, minimum: 1}, {type: string}]}
         - name: limit
           in: query
@@ -307,7 +307,7 @@ paths:
       operationId: getRevision
       tags: [Keys]
       summary: Find the revision of a time, or the time of a revision
-      description: The routes below `/v3` and gRPC take only revisions; this one gives the revision to send them.
+      description: The routes below `/v3` and gRPC accept only revisions. Use this route to convert a time.
       x-access: user
       parameters:
         - name: at
@@ -317,7 +317,7 @@ paths:
           example: 0s
       responses:
         "200":
-          description: The revision that was the current one then.
+          description: The revision that was current at that time.
           content: {application/json: {schema: {$ref: "#/components/schemas/Moment"}}}
         "400": {$ref: "#/components/responses/BadRequest"}
         "401": {$ref: "#/components/responses/Unauthorized"}
@@ -333,13 +333,13 @@ paths:
       tags: [Keys]
       summary: Reverse one revision
       description: >-
-        The keys that it wrote become what they were before it, in one new revision. A value whose lease has ended does not return.
+        Restores the previous values of its keys in one new revision. Values whose lease has ended are not restored.
       x-access: keys
       parameters:
         - name: revision
           in: query
           required: true
-          description: "The revision, or a time for the last one until then."
+          description: "The revision. A time selects the revision that was current then."
           schema: {anyOf: [{type: integer, format: int64, minimum: 1}, {type: string}]}
           example: 2
         - name: force
@@ -349,17 +349,17 @@ paths:
           schema: {type: boolean}
         - name: keep_later
           in: query
-          description: Leave keys that have changed since as they are.
+          description: Skip keys that have changed since.
           allowEmptyValue: true
           schema: {type: boolean}
         - name: resume
           in: query
-          description: A key that has changed since is no conflict if it already is what it should be. `part_of` implies this.
+          description: Ignore conflicts on keys that are already restored. `part_of` implies this.
           allowEmptyValue: true
           schema: {type: boolean}
         - name: all_parts
           in: query
-          description: With `part_of`, take back all parts that belong with the revision, one for each request.
+          description: With `part_of`, undo all parts of the operation that wrote the revision, one per request.
           allowEmptyValue: true
           schema: {type: boolean}
         - {$ref: "#/components/parameters/dry_run"}
@@ -388,14 +388,14 @@ paths:
     post:
       operationId: revertKeys
       tags: [Keys]
-      summary: Make keys what they were at a revision or time
+      summary: Restore keys to an earlier revision or time
       description: >-
-        Writes one new revision. Keys that did not exist then are deleted, and so are those whose lease of that time has ended.
+        Writes one new revision. Keys that did not exist then are deleted, and so are keys whose former lease has ended.
       x-access: keys
       parameters:
         - name: key
           in: query
-          description: The key. Either this or `prefix` is needed.
+          description: The key. Either this or `prefix` is required.
           schema: {type: string, minLength: 1}
           example: greeting
         - name: prefix
@@ -406,7 +406,7 @@ paths:
         - name: to
           in: query
           required: true
-          description: The revision or time to go back to.
+          description: The revision or time to restore.
           schema: {anyOf: [{type: integer, format: int64, minimum: 1}, {type: string}]}
           example: 2
         - {$ref: "#/components/parameters/dry_run"}
@@ -437,7 +437,7 @@ paths:
       tags: [Keys]
       summary: Write many keys in one revision
       description: >-
-        Keys that already have their value are not written, and those with a lease keep it.
+        Unchanged values are not rewritten, and keys keep their leases.
       x-access: keys
       parameters:
         - name: prune
@@ -447,13 +447,13 @@ paths:
           schema: {type: boolean}
         - name: exact
           in: query
-          description: With `prune`, the `prefix` stands for one key, and not for all that begin with it.
+          description: With `prune`, treat `prefix` as a single key.
           allowEmptyValue: true
           schema: {type: boolean}
         - {$ref: "#/components/parameters/glob"}
         - name: restore
           in: query
-          description: The keys get the `leases` of the body, or none. A key whose lease has ended counts as missing from the body.
+          description: Replace the keys' leases with the body's `leases`. A key whose lease has ended counts as missing from the body.
           allowEmptyValue: true
           schema: {type: boolean}
         - name: before
@@ -468,7 +468,7 @@ paths:
         - {$ref: "#/components/parameters/part_bytes"}
       requestBody:
         required: true
-        description: What `quorate export` prints.
+        description: The output of `quorate export`.
         content:
           application/json:
             schema: {$ref: "#/components/schemas/Dump"}
@@ -525,7 +525,7 @@ paths:
     get:
       operationId: getAutopilot
       tags: [Cluster]
-      summary: Show the changes of members that the leader plans and has made
+      summary: Show planned and completed membership changes
       x-access: user
       responses:
         "200":
@@ -542,8 +542,8 @@ paths:
     get:
       operationId: getEvidence
       tags: [Cluster]
-      summary: Show what the findings are made from
-      description: What each member has seen of its links, disks and machine. It has no keys, values or secrets.
+      summary: Show the evidence for the findings
+      description: Returns each member's observations of its links, disks and host. They contain no keys, values or secrets.
       x-access: user
       responses:
         "200":
@@ -557,12 +557,12 @@ paths:
     get:
       operationId: getLoad
       tags: [Cluster]
-      summary: Show the requests of the last hour
-      description: The sum of the members that respond, each since its start.
+      summary: Show the request rates of the last hour
+      description: Rates are summed over the members that respond. A restart clears a member's figures.
       x-access: user
       responses:
         "200":
-          description: Periods of 30 s, the oldest first.
+          description: Periods of 30 s, oldest first.
           content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/LoadPeriod"}}}}
         "401": {$ref: "#/components/responses/Unauthorized"}
         "503": {$ref: "#/components/responses/Unavailable"}
@@ -577,7 +577,7 @@ paths:
       x-access: user
       responses:
         "200":
-          description: Samples since the start of this node, the oldest first.
+          description: Samples since the start of this node, oldest first.
           content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Age"}}}}
         "401": {$ref: "#/components/responses/Unauthorized"}
         "503": {$ref: "#/components/responses/Unavailable"}
@@ -588,7 +588,7 @@ paths:
       operationId: getUsage
       tags: [Cluster]
       summary: Show the busiest users, addresses and prefixes, and the largest prefixes
-      description: Members count only while someone looks, so the first response can take a few seconds.
+      description: Members collect these statistics only on demand, so the first response can take a few seconds.
       x-access: root
       responses:
         "200":
@@ -627,8 +627,8 @@ paths:
     post:
       operationId: setLeaderPriority
       tags: [Cluster]
-      summary: Change a member's priority for the leadership
-      description: It replaces `--leader-priority` until the member starts again.
+      summary: Change a member's leader priority
+      description: Overrides `--leader-priority` until the member restarts.
       x-access: root
       parameters:
         - name: id
@@ -640,11 +640,11 @@ paths:
         - name: priority
           in: path
           required: true
-          description: The healthy voter with the highest priority leads. One with 0 leads only until another can.
+          description: The healthy voter with the highest priority leads. A voter with priority 0 leads only until another can take over.
           schema: {type: integer, minimum: 0, maximum: 255}
           example: 2
       responses:
-        "204": {description: The member has the priority.}
+        "204": {description: The priority was changed.}
         "404":
           description: "`no_such_member`: there is no member with this ID."
           content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
@@ -692,7 +692,7 @@ paths:
         - name: index
           in: query
           required: true
-          description: The position up to which it has leases, users and roles, from the previous response; 0 to get all of them.
+          description: The position of leases, users and roles from the previous response. Pass 0 to get all of them.
           schema: {type: integer, minimum: 0}
       responses:
         "200":
@@ -712,11 +712,11 @@ paths:
     get:
       operationId: getStandby
       tags: [Cluster]
-      summary: Show how far a standby has copied another cluster
+      summary: Show a standby's replication progress
       x-access: root
       responses:
         "200":
-          description: The state of the copy.
+          description: The standby's state.
           content: {application/json: {schema: {$ref: "#/components/schemas/Standby"}}}
         "401": {$ref: "#/components/responses/Unauthorized"}
         "403": {$ref: "#/components/responses/Forbidden"}
@@ -734,10 +734,10 @@ paths:
         content: {application/octet-stream: {schema: {type: string, format: binary}}}
       responses:
         "200":
-          description: The state of the copy after the change.
+          description: The standby's state after the change.
           content: {application/json: {schema: {$ref: "#/components/schemas/Standby"}}}
         "409":
-          description: "`not_standby`, `not_empty`, `other_revision`, `other_cutover`: the change does not fit the cluster's state. `not_upgraded`: a member runs an older release."
+          description: "`not_standby`, `not_empty`, `other_revision`, `other_cutover`: the change conflicts with the cluster's state. `not_upgraded`: a member runs an older release."
           content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
         "400": {$ref: "#/components/responses/BadRequest"}
         "401": {$ref: "#/components/responses/Unauthorized"}
@@ -781,7 +781,7 @@ paths:
     get:
       operationId: getLiveness
       tags: [Probes]
-      summary: Check that the process works; if not, restart it
+      summary: Check that the process is alive
       x-access: anyone
       security: []
       parameters: [{$ref: "#/components/parameters/verbose"}, {$ref: "#/components/parameters/exclude"}]
@@ -848,7 +848,7 @@ paths:
     get:
       operationId: getMetrics
       tags: [Probes]
-      summary: Get the metrics for Prometheus
+      summary: Get Prometheus metrics
       x-access: anyone
       security: []
       responses:
@@ -884,7 +884,7 @@ components:
       in: query
       description: >-
         Follow the changes as server-sent events, from `rev` or from now on. The data of each is an `Item` with a `type` of `put` or
-        `delete`. Of the other parameters, only `prefix` and `consistency` apply, and `prev`, which adds the previous `Item`.
+        `delete`. Of the other parameters, only `prefix`, `consistency` and `prev` apply. `prev` adds the previous `Item`.
       allowEmptyValue: true
       schema: {type: boolean}
     Last-Event-ID:
@@ -901,7 +901,7 @@ components:
     previewed:
       name: previewed
       in: query
-      description: The `revision` of a dry run. Nothing changes if a key that would be written has been written since.
+      description: The `revision` of a dry run. The request fails if a key to be written has changed since then.
       schema: {type: integer, format: int64, minimum: 1}
     keys:
       name: keys
@@ -911,15 +911,15 @@ components:
     glob:
       name: glob
       in: query
-      description: In the key or prefix, `*` stands for any bytes, including slashes.
+      description: In the key or prefix, `*` matches any bytes, including slashes.
       allowEmptyValue: true
       schema: {type: boolean}
     part_of:
       name: part_of
       in: query
       description: >-
-        Change only some keys, in order, and report with `next` where the others begin. Send the same number with all parts: the
-        current revision before the first. A part can be sent again after any error.
+        Apply one part of a large change. The response's `next` is where the next part begins. With every part, pass the
+        revision that was current before the first part. A part can be retried after any error.
       schema: {type: integer, format: int64, minimum: 1}
     from:
       name: from
@@ -929,7 +929,7 @@ components:
     part_bytes:
       name: part_bytes
       in: query
-      description: With `part_of`, about how many bytes of old and new values a part has.
+      description: With `part_of`, the approximate size of a part's old and new values, in bytes.
       schema: {type: integer, minimum: 1, maximum: 8388608, default: 131072}
     rev:
       name: rev
@@ -972,7 +972,7 @@ components:
     exclude:
       name: exclude
       in: query
-      description: Checks to leave out.
+      description: Checks to skip.
       schema: {type: array, items: {type: string}}
 
   headers:
@@ -1009,7 +1009,7 @@ components:
       description: "`body_timed_out`: the body did not arrive in time."
       content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
     Compacted:
-      description: "`compacted`: the revision no longer exists; start a list again from its first page. `time_unknown`: the revision of that time is not known. `future_event_id`: the event has not happened here."
+      description: "`compacted`: the revision no longer exists; start a list again from its first page. `time_unknown`: the revision of that time is not known. `future_event_id`: this store has not reached that event."
       content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
     Changed:
       description: "`changed`: the message names a key that has changed since. `not_upgraded`: a member may run an older release."
@@ -1024,7 +1024,7 @@ components:
       description: "`too_many_changes`, or a single key and value are too large."
       content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
     PreconditionFailed:
-      description: "`precondition_failed`: the condition does not hold. `mod_revision` is that of the key."
+      description: "`precondition_failed`: the condition does not hold. The response includes the key's `mod_revision`."
       content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
     TooLarge:
       description: "`request_too_large`: the request exceeds the limit."
@@ -1062,13 +1062,13 @@ components:
       content: {text/plain: {}}
     GatewayRefusal:
       description: >-
-        The request was refused. The status follows from the gRPC code: 400 (invalid, not possible now, or no token), 401 (invalid
+        The request was rejected. The status follows from the gRPC code: 400 (invalid, not possible now, or no token), 401 (invalid
         token), 403 (no permission), 404 (not found), 408 (incomplete body), 429 (too large, too many, or no space).
       content: {application/json: {schema: {$ref: "#/components/schemas/GatewayError"}}}
     GatewayFailure:
       description: >-
         503 without a leader and after a timeout; the outcome of a write may be unknown. As in etcd, locks and elections also report
-        refusals with 500.
+        rejections with 500.
       content: {application/json: {schema: {$ref: "#/components/schemas/GatewayError"}}}
 
   schemas:
@@ -1077,8 +1077,8 @@ components:
       type: object
       required: [error, message, outcome]
       properties:
-        error: {type: string, description: A name for programs.}
-        message: {type: string, description: An explanation for people.}
+        error: {type: string, description: A machine-readable code.}
+        message: {type: string, description: A human-readable explanation.}
         outcome: {type: string, enum: [not executed, unknown], description: Whether the request may have been executed.}
         mod_revision: {type: [integer, "null"], format: int64, description: "Only with 412; null if there is no such key."}
       examples:
@@ -1139,7 +1139,7 @@ components:
         leases: {type: array, items: {$ref: "#/components/schemas/Leased"}, description: "Only with `restore`."}
 
     Leased:
-      description: The lease that a key of an import had.
+      description: The original lease of an imported key.
       type: object
       required: [key, lease]
       properties:
@@ -1166,16 +1166,16 @@ components:
       type: object
       required: [revision, applied, created, updated, deleted, left_out, changes]
       properties:
-        revision: {type: integer, format: int64, description: "The revision that it wrote, or else the one that it looked at."}
+        revision: {type: integer, format: int64, description: "The new revision or, if nothing was written, the revision that was read."}
         applied: {type: boolean, description: "False for a dry run, and if nothing changes."}
         created: {type: integer, format: int64, description: "The number of keys that are created."}
         updated: {type: integer, format: int64, description: "The number of keys that get another value or lease."}
         deleted: {type: integer, format: int64, description: "The number of keys that are deleted."}
         left_out: {type: integer, format: int64, description: "The number of keys whose lease has ended."}
         kept: {type: integer, format: int64, description: "The number of keys that keep a later change."}
-        overwritten: {type: integer, format: int64, description: "The number of changing keys that lose a later change."}
+        overwritten: {type: integer, format: int64, description: "The number of keys whose later change is overwritten."}
         bytes: {type: integer, format: int64, description: "The size of the keys and values that are written."}
-        changes: {type: array, items: {$ref: "#/components/schemas/Change"}, description: "Up to 100 of these keys; first those with a later change."}
+        changes: {type: array, items: {$ref: "#/components/schemas/Change"}, description: "Up to 100 affected keys. Keys with a later change come first."}
         next: {description: "`from` for the next part, if there is one.", anyOf: [{type: string}, {$ref: "#/components/schemas/Base64"}]}
         found_no_keys: {type: boolean, description: "Whether no key matches, then or now."}
         leaves_other_parts: {type: boolean, description: "Whether the revision to undo is one of several parts."}
@@ -1189,10 +1189,10 @@ components:
         key: {anyOf: [{type: string}, {$ref: "#/components/schemas/Base64"}]}
         before: {anyOf: [{type: string}, {$ref: "#/components/schemas/Base64"}]}
         after: {anyOf: [{type: string}, {$ref: "#/components/schemas/Base64"}]}
-        cut: {type: boolean, description: "Whether one of them is shortened here: to 2 KiB, or a value in a history to 64 KiB, or to nothing if its page is full."}
+        cut: {type: boolean, description: "Whether the key or a value is truncated to 2 KiB. History values are truncated to 64 KiB, or emptied if the page is full."}
         later: {type: integer, format: int64, description: "The revision of a change to the key since the revision to undo."}
-        diff: {type: string, description: "The lines in which the whole values differ, for people. Missing if both are texts of up to 2 KiB. A report has it only for updates and objects of Kubernetes."}
-        object: {type: string, description: "Kind, namespace, name and labels, if the value is an object of Kubernetes."}
+        diff: {type: string, description: "A human-readable diff of the complete values. Omitted if both are texts of up to 2 KiB. Reports include it only for updates and Kubernetes objects."}
+        object: {type: string, description: "Kind, namespace, name and labels, if the value is a Kubernetes object."}
 
     History:
       description: A page of the history of some keys.
@@ -1204,17 +1204,17 @@ components:
           type: integer
           format: int64
           description: "The revision of the last compaction, or 0. Below it, only the last write of each key that existed then is left."
-        revisions: {type: array, items: {$ref: "#/components/schemas/Revision"}, description: "The newest first."}
+        revisions: {type: array, items: {$ref: "#/components/schemas/Revision"}, description: "Newest first."}
         next: {type: integer, format: int64, description: "`until` for the next page, if there is one."}
 
     Revision:
-      description: What one revision did to the keys that were asked for.
+      description: One revision's changes to the requested keys.
       type: object
       required: [revision, time, unix_ms, author, created, updated, deleted, changes]
       properties:
         revision: {type: integer, format: int64, description: "Its number."}
         time: {type: [string, "null"], description: "By the leader's clock, in RFC 3339; null if it is not known."}
-        unix_ms: {type: [integer, "null"], format: int64, description: "The same in milliseconds since 1970."}
+        unix_ms: {type: [integer, "null"], format: int64, description: "Unix time in milliseconds."}
         author: {$ref: "#/components/schemas/Author"}
         rewrite: {$ref: "#/components/schemas/Mark"}
         created: {type: integer, format: int64, description: "The number of keys that it created."}
@@ -1223,16 +1223,16 @@ components:
         changes:
           type: array
           items: {$ref: "#/components/schemas/Change"}
-          description: "The first of these keys. They have `before` and `after` only with `values`, and unless those are compacted."
+          description: "The first affected keys. With `values`, they include `before` and `after`, unless compacted."
 
     Mark:
-      description: The undo, revert or import that has written a revision.
+      description: The undo, revert or import that wrote a revision.
       type: object
       required: [action]
       properties:
         action: {type: string, description: "`undo`, `revert` or `import`."}
         revision: {type: integer, format: int64, description: "The revision that was undone, or reverted to."}
-        part_of: {type: integer, format: int64, description: "The same number for all parts, if it has taken several revisions."}
+        part_of: {type: integer, format: int64, description: "Identifies an operation that spans several revisions."}
 
     Author:
       description: Who wrote a revision.
@@ -1241,7 +1241,7 @@ components:
       properties:
         kind: {type: string, description: "`client`, `lease` if one has expired, `node` for the cluster itself, or `unknown`."}
         user: {type: string, description: "The user, if the client has authenticated."}
-        address: {type: string, description: "The IP address of the client. Only callers with the role root get it."}
+        address: {type: string, description: "The IP address of the client. Only callers with the root role get it."}
         through:
           type: string
           description: "The proxy that named `address` in `X-Forwarded-For`. Any client can send that header, so only this address is certain."
@@ -1276,7 +1276,7 @@ components:
           type: array
           items: {$ref: "#/components/schemas/Name"}
           description: "The keys without the delimiter after the prefix."
-        prefixes: {type: array, items: {$ref: "#/components/schemas/Name"}, description: "The common beginnings of all other keys."}
+        prefixes: {type: array, items: {$ref: "#/components/schemas/Name"}, description: "The common prefixes of all other keys."}
         more: {type: boolean, description: "Whether there is another page."}
         cursor: {type: string, description: "For the next page."}
 
@@ -1301,9 +1301,9 @@ components:
       required: [quorate, etcdserver, etcdcluster]
       properties:
         quorate: {type: string, description: "The release."}
-        etcdserver: {type: string, description: "The release of etcd whose API this is."}
-        etcdcluster: {type: string, description: "The same with the patch level 0."}
-        storage: {type: string, description: "The same again, which etcd reports as the version of its files."}
+        etcdserver: {type: string, description: "The etcd API version."}
+        etcdcluster: {type: string, description: "That version with patch level 0."}
+        storage: {type: string, description: "etcd's storage version, equal to `etcdcluster`."}
 
     ClusterState:
       description: A cluster as one of its members sees it.
@@ -1325,50 +1325,50 @@ components:
         problems: {type: array, items: {$ref: "#/components/schemas/Finding"}, description: "The most urgent first."}
         alarms: {type: array, items: {$ref: "#/components/schemas/Alarm"}}
         members: {type: array, items: {$ref: "#/components/schemas/Member"}}
-        timeline: {type: array, items: {$ref: "#/components/schemas/Event"}, description: "The newest first."}
+        timeline: {type: array, items: {$ref: "#/components/schemas/Event"}, description: "Newest first."}
         busiest: {type: array, items: {$ref: "#/components/schemas/BusyPrefix"}, description: "The prefixes with the most writes."}
-        hides_busiest: {type: boolean, description: "Whether `busiest` is empty because the caller lacks the role root."}
+        hides_busiest: {type: boolean, description: "Whether `busiest` is empty because the caller lacks the root role."}
         archive: {$ref: "#/components/schemas/ArchiveState"}
         standby: {$ref: "#/components/schemas/StandbyState"}
-        history: {type: string, description: "The ID of the cluster's history, which it gets when it first has an archive or a standby."}
+        history: {type: string, description: "The cluster's lineage ID, assigned when it first has an archive or a standby."}
 
     ArchiveState:
-      description: How far the archive is. Only if the cluster has one.
+      description: The archive's progress. Present only if the cluster has one.
       type: object
       required: [url, timeline, revision, lag_ms, backup_unix_ms, gap, error]
       properties:
         url: {type: string}
         timeline: {type: [integer, "null"], description: "The timeline of this cluster, once it is known."}
         revision: {type: [integer, "null"], format: int64, description: "The last revision that the archive has."}
-        lag_ms: {type: integer, format: int64, description: "For how long it has been lacking something."}
+        lag_ms: {type: integer, format: int64, description: "How long the archive has been behind."}
         backup_unix_ms:
           type: [integer, "null"]
           format: int64
-          description: When the full backup was taken that a restore would begin with. Without one, `revision` cannot be restored yet.
+          description: The time of the full backup that a restore would start from. Without one, `revision` cannot be restored yet.
         gap:
           type: [array, "null"]
           items: {type: integer, format: int64}
           description: The first and the last of the revisions that were compacted before this leader could upload them.
-        error: {type: [string, "null"], description: "Why the last attempt to upload or to tidy up has failed."}
+        error: {type: [string, "null"], description: "Why the last upload or cleanup failed."}
         is_refused: {type: boolean, description: "Whether the leader uploads nothing until its flags or the URL are changed."}
-        loss: {type: [string, "null"], description: "The object that has gone from the archive, until a new full backup has healed that."}
+        loss: {type: [string, "null"], description: "An object that is missing from the archive. Cleared by the next full backup."}
         timelines: {type: array, items: {$ref: "#/components/schemas/ArchiveTimeline"}, description: "As of the last minute."}
 
     ArchiveTimeline:
-      description: What an archive has of one cluster.
+      description: One cluster's part of an archive.
       type: object
       required: [number, history, bytes, is_default, is_replaced, rivals, ranges]
       properties:
         number: {type: integer}
-        history: {type: [string, "null"], description: "The ID of its history."}
+        history: {type: [string, "null"], description: "Its lineage ID."}
         bytes: {type: integer, format: int64, description: "The size of its objects."}
-        is_default: {type: boolean, description: "Whether a restore takes it without `--timeline`."}
+        is_default: {type: boolean, description: "Whether a restore selects it without `--timeline`."}
         is_replaced: {type: boolean, description: "Whether its cluster was replaced by force."}
-        rivals: {type: array, items: {type: integer}, description: "Timelines of other histories that went on beside it."}
+        rivals: {type: array, items: {type: integer}, description: "Timelines of other lineages that were written concurrently."}
         ranges: {type: array, items: {$ref: "#/components/schemas/ArchiveRange"}}
 
     ArchiveRange:
-      description: A stretch of a timeline in which every revision can be restored. It begins with a full backup.
+      description: A range of a timeline in which every revision can be restored. It begins with a full backup.
       type: object
       required: [first, last, backups]
       properties:
@@ -1385,25 +1385,25 @@ components:
         unix_ms: {type: integer, format: int64}
 
     StandbyState:
-      description: The part of the cluster in a pair of primary and standby. Only if the leader has `--standby-of`, or another cluster has taken over.
+      description: The cluster's role as primary or standby. Present only if the leader has `--standby-of`, or another cluster has taken over.
       type: object
       required: [state, of, revision, source_revision, complete_unix_ms, lag_ms, error, promotion_error]
       properties:
         state: {type: string, description: "`seeding`, `following`, `promoting`, `primary`, `fenced` or `diverged`."}
         of: {type: [string, "null"], description: "`--standby-of`."}
         revision: {type: integer, format: int64}
-        source_revision: {type: [integer, "null"], format: int64, description: "The revision of the source when it was last heard of."}
-        complete_unix_ms: {type: [integer, "null"], format: int64, description: "When this cluster last had all that the source had."}
-        lag_ms: {type: integer, format: int64, description: "For how long it may have been lacking something."}
-        error: {type: [string, "null"], description: "Why the last attempt to follow has failed."}
-        promotion_error: {type: [string, "null"], description: "Why the last promotion under this leader was given up."}
-        forced_because: {type: [string, "null"], description: "Why the last promotion under this leader went ahead without the last writes of the primary."}
+        source_revision: {type: [integer, "null"], format: int64, description: "The source's last known revision."}
+        complete_unix_ms: {type: [integer, "null"], format: int64, description: "When this cluster was last in sync with the source."}
+        lag_ms: {type: integer, format: int64, description: "How long it may have been behind."}
+        error: {type: [string, "null"], description: "Why the last replication attempt failed."}
+        promotion_error: {type: [string, "null"], description: "Why the last promotion under this leader was aborted."}
+        forced_because: {type: [string, "null"], description: "Why the last promotion under this leader proceeded without the primary's last writes."}
         download:
           type: [object, "null"]
           description: The full backup that the standby is fetching.
           required: [bytes, total_bytes]
           properties:
-            bytes: {type: integer, format: int64, description: "What has arrived."}
+            bytes: {type: integer, format: int64, description: "Bytes received."}
             total_bytes: {type: [integer, "null"], format: int64}
 
     Finding:
@@ -1415,25 +1415,25 @@ components:
         text: {type: string, description: "What is wrong."}
         fix: {type: string, description: "What to do."}
         command: {type: string, description: "A command that does it."}
-        unreachable: {type: array, items: {type: string}, description: "The IDs of the members whose return would end it."}
+        unreachable: {type: array, items: {type: string}, description: "The IDs of the members whose return would resolve it."}
         code: {type: string, description: "The kind, such as `disk-slow`. Unlike the texts, it stays the same in later releases."}
         culprits: {type: array, items: {type: string}, description: "The IDs of the members that the evidence points to."}
-        suspects: {type: array, items: {type: string}, description: "If it fits several causes, those among which the cause lies."}
+        suspects: {type: array, items: {type: string}, description: "The members that may be at fault, if the evidence is ambiguous."}
         links:
           type: array
           items: {type: array, items: {type: string}}
-          description: "The faulty links: the ID of the member that connects, and that of the other one."
-        evidence: {type: array, items: {type: string}, description: "What the members have seen, a line each."}
+          description: "The faulty links, as pairs of source and destination member IDs."
+        evidence: {type: array, items: {type: string}, description: "The members' observations, one per item."}
 
     Evidence:
-      description: What the members have seen.
+      description: The members' observations.
       type: object
       required: [evidence]
       properties:
-        evidence: {type: object, description: "By the ID of the member. Its contents can change with each release."}
+        evidence: {type: object, description: "Keyed by member ID. Its contents can change with each release."}
 
     LoadPeriod:
-      description: The requests of clients in 30 s.
+      description: Client request rates over 30 s.
       type: object
       required: [age_ms, writes_per_s, reads_per_s]
       properties:
@@ -1466,14 +1466,14 @@ components:
         peer_urls: {type: array, items: {type: string}}
         next: {type: [string, "null"], description: "The change that autopilot plans, in words."}
         voted_for_leader: {type: [boolean, "null"]}
-        round_trip_us: {type: [integer, "null"], format: int64, description: "Of a heartbeat from the leader."}
+        round_trip_us: {type: [integer, "null"], format: int64, description: "The round-trip time of the leader's heartbeat."}
         lag: {type: [integer, "null"], format: int64, description: "How many of the leader's entries it lacks."}
         age_ms: {type: [integer, "null"], format: int64, description: "The age of `node` and `load`."}
         node: {anyOf: [{$ref: "#/components/schemas/NodeState"}, {type: "null"}]}
         load: {anyOf: [{$ref: "#/components/schemas/Load"}, {type: "null"}]}
 
     NodeState:
-      description: What a member last said about itself.
+      description: A member's last reported state.
       type: object
       required: [version, uptime_ms, term, leader, log, revision, keys, db_bytes, db_used_bytes, quota_bytes, log_bytes,
         free_bytes, memory_bytes, pending, watches, failing]
@@ -1549,7 +1549,7 @@ components:
         writes_per_s: {type: number, description: "Estimated from a sample."}
 
     Usage:
-      description: Who loads the store, and what fills it. Each list begins with the heaviest.
+      description: Top clients and prefixes, in descending order.
       type: object
       required: [users, addresses, prefixes, largest]
       properties:
@@ -1608,7 +1608,7 @@ components:
           description: "`received`, `forwarded`, `appended`, `synced`, `committed`, `applied`, `watched` or `answered`."
 
     Standby:
-      description: How far a standby has copied another cluster.
+      description: A standby's replication progress.
       type: object
       required: [source, backup_revision, has_cutover, revision, auth_revision, auth_enabled]
       properties:
@@ -1633,7 +1633,7 @@ components:
         max_voters: {type: integer, format: int64}
         reap_after_ms: {type: integer, format: int64, description: "`--reap-after`; 0 means never."}
         members: {type: array, items: {$ref: "#/components/schemas/AutopilotMember"}}
-        decisions: {type: array, items: {$ref: "#/components/schemas/Decision"}, description: "The newest first."}
+        decisions: {type: array, items: {$ref: "#/components/schemas/Decision"}, description: "Newest first."}
 
     AutopilotMember:
       description: A member as the leader sees it.
@@ -1645,7 +1645,7 @@ components:
         zone: {type: string}
         role: {type: string, description: "`leader`, `voter` or `learner`."}
         health: {type: string, description: "`healthy`, `catching_up`, `stalled`, `silent`, `unstarted` or `no_quorum`."}
-        for_ms: {type: integer, format: int64, description: "For how long it has been responding, silent or stalled."}
+        for_ms: {type: integer, format: int64, description: "How long it has been responding, silent or stalled."}
         next: {anyOf: [{$ref: "#/components/schemas/Plan"}, {type: "null"}]}
 
     Plan:

@@ -16,6 +16,10 @@ def table(head, rows):
     return "\n".join("| " + " | ".join(cell.replace("|", "\\|") for cell in line) + " |" for line in lines)
 
 
+def is_gateway(path):
+    return path.startswith("/v3/")
+
+
 def name_of(reference):
     return reference["$ref"].split("/")[-1]
 
@@ -29,6 +33,8 @@ class Part:
         self.operations = sorted(operations(document), key=lambda found: (tags.index(found[2]["tags"][0]), found[1]))
         # Errors that several routes have, by status and name. They are explained once.
         self.errors = {}
+        # So are the parameters that several routes have.
+        self.shared = list(document["components"].get("parameters", {}).values())
 
     def link(self, text, heading):
         return f"[{text}](#{anchor(self.prefix + heading)})"
@@ -37,7 +43,7 @@ class Part:
         rows = [
             [self.link(f"`{method} {path}`", f"{method} {path}"), operation["summary"], operation.get("x-access", "anyone")]
             for method, path, operation in self.operations
-            if not operation.get("deprecated")
+            if not is_gateway(path)
         ]
         return table(["route", "purpose", "access"], rows)
 
@@ -47,36 +53,54 @@ class Part:
         for tag in self.document["tags"]:
             yield f"## {self.prefix}{tag['name']}"
             yield tag["description"]
-            for method, path, operation in self.operations:
-                if tag["name"] in operation["tags"]:
-                    yield from self.operation(method, path, operation)
+            routes = [route for route in self.operations if tag["name"] in route[2]["tags"]]
+            if is_gateway(routes[0][1]):
+                yield self.gateway(routes)
+            else:
+                for route in routes:
+                    yield from self.operation(*route)
+        if self.shared:
+            yield f"## {self.prefix}Common parameters"
+            yield self.parameters(self.shared)
         yield f"## {self.prefix}Common errors"
         yield self.responses((status, error) for (status, _), error in sorted(self.errors.items()))
         yield f"## {self.prefix}Objects"
         schemas = self.document["components"]["schemas"]
-        for name in sorted(schemas, key=lambda name: ("." in name, name)):
-            if name not in self.inlined():
-                yield f"### {self.prefix}{name}"
-                if description := schemas[name].get("description"):
-                    yield description
-                yield self.fields(schemas[name])
+        # etcd's messages have a dot in their names. They are left to the document itself.
+        for name in sorted(name for name in schemas if "." not in name):
+            yield f"### {self.prefix}{name}"
+            if description := schemas[name].get("description"):
+                yield description
+            yield self.fields(schemas[name])
 
-    def inlined(self):
-        """The messages of the gateway's requests and responses, which are shown at their routes, unless others contain them."""
-        schemas = self.document["components"]["schemas"]
-        contained = set(re.findall(r"schemas/([\w.]+)", str(schemas)))
-        return {name for name in schemas if "." in name} - contained
+    def gateway(self, routes):
+        """etcd defines these routes, so an example of each is enough."""
+        rows = []
+        for _, path, operation in routes:
+            for status in ("4XX", "5XX"):
+                response = operation["responses"][status]
+                self.errors[status, name_of(response)] = response
+            purpose = f"{operation['summary']}. {operation.get('description', '')}".strip()
+            purpose += " Streams JSON lines." if operation["x-stream"] else ""
+            rows.append([f"`{path}`", purpose, operation["x-access"], f"`{example_body(operation)}`"])
+        return table(["POST to", "purpose", "access", "example body"], rows)
+
+    def parameters(self, parameters):
+        rows = []
+        for one in parameters:
+            place = "" if one["in"] == "query" else f" ({one['in']})"
+            rows.append([f"`{one['name']}`{place}", self.type(one["schema"]), one["description"]])
+        return table(["parameter", "type", "meaning"], rows)
 
     def operation(self, method, path, operation):
         # As code, because mdBook takes braces at the end of a heading for attributes.
         yield f"### {self.prefix}`{method} {path}`"
         yield f"{operation['summary']}. {operation.get('description', '')}".strip()
-        if operation.get("deprecated"):
-            return
         yield f"```sh\n{self.curl(method, path, operation)}\n```"
-        if parameters := operation["parameters"]:
-            rows = [[f"`{one['name']}`", one["in"], self.type(one["schema"]), one["description"]] for one in parameters]
-            yield table(["parameter", "in", "type", "meaning"], rows)
+        if specific := [one for one in operation["parameters"] if one not in self.shared]:
+            yield self.parameters(specific)
+        if shared := [f"`{one['name']}`" for one in operation["parameters"] if one in self.shared]:
+            yield f"{self.link('Common parameters', 'Common parameters')}: {', '.join(shared)}."
         if body := operation.get("requestBody"):
             yield f"Request: {body.get('description') or self.body(body)}"
         own, common = [], []
@@ -86,9 +110,6 @@ class Part:
                 common.append(status)
             else:
                 own.append((status, response))
-        if path.startswith("/v3/"):
-            yield f"Response{', one in each line' if operation['x-stream'] else ''}: {self.body(own[0][1])}"
-            return
         yield self.responses(own)
         if common := [status for status in common if status != "default"]:
             yield f"{self.link('Common errors', 'Common errors')}: {', '.join(common)}."
@@ -107,29 +128,36 @@ class Part:
         return shlex.join(words)
 
     def responses(self, responses):
-        rows = []
+        lines = []
         for status, response in responses:
             response = resolved(self.document, response)
             headers = ", ".join(f"`{name}`" for name in response.get("headers", {}))
             meaning = response["description"] + (f" Headers: {headers}." if headers else "")
-            rows.append([status.replace("default", "other"), meaning, self.body(response)])
-        return table(["status", "meaning", "body"], rows)
+            body = self.body(response)
+            # The introduction says what the body of an error is.
+            if body and body != self.link("Problem", "Problem"):
+                meaning += f" Body: {body}."
+            lines.append(f"- **{status.replace('default', 'Other')}**: {meaning}")
+        return "\n".join(lines)
 
     def body(self, message):
         content = message.get("content", {}).items()
         return " or ".join(self.type(media["schema"]) if "schema" in media else f"`{kind}`" for kind, media in content)
 
     def fields(self, schema):
-        rows = [[f"`{name}`", self.type(field), field.get("description", "")] for name, field in schema["properties"].items()]
+        rows = []
         required = schema.get("required")
-        for row, name in zip(rows, schema["properties"], strict=True):
-            row[1] += ", optional" if required and name not in required else ""
-        return table(["field", "type", "meaning"], rows) if rows else "It has no fields."
+        for name, field in schema["properties"].items():
+            kind = self.type(field) + (", optional" if required and name not in required else "")
+            rows.append([f"`{name}`", kind, field.get("description", "")])
+        if any(meaning for _, _, meaning in rows):
+            return table(["field", "type", "meaning"], rows)
+        return "Fields: " + ", ".join(f"{name} ({kind})" for name, kind, _ in rows) + "."
 
     def type(self, schema):
         if "$ref" in schema:
             name = name_of(schema)
-            return self.type(resolved(self.document, schema)) if name in self.inlined() else self.link(name.split(".")[-1], name)
+            return self.link(name, name)
         if choices := schema.get("oneOf") or schema.get("anyOf"):
             return " or ".join(map(self.type, choices))
         if schema["type"] == "array":
