@@ -2,7 +2,8 @@
 
 import { allowLogin, events, isAboutLogin, isLoggedIn, isUnknown, logOut, onLogin, reason, request } from "./api.js";
 import { RECENT_MS } from "./charts.js";
-import { h, keep, put, say, sentence } from "./dom.js";
+import { setClusterTime } from "./clock.js";
+import { h, keep, put, say, sentence, timeOfDay } from "./dom.js";
 import * as backups from "./backups.js";
 import * as cluster from "./cluster.js";
 import * as holders from "./holders.js";
@@ -54,7 +55,7 @@ const app = {
   attempt,
   unlock,
   /** The age of the report in milliseconds. */
-  age: () => Date.now() - app.at,
+  age: () => performance.now() - app.at,
 };
 
 let page = null;
@@ -112,7 +113,8 @@ function take(report) {
   const isWelcome = !enter.hidden;
   enter.hidden = true;
   app.report = merged(report);
-  app.at = Date.now();
+  app.at = performance.now();
+  setClusterTime(report.at_unix_ms);
   if (report.leader !== null) app.ledAt = app.at;
   app.problem = null;
   const load = report.members.filter((member) => member.load && member.age_ms < OLD_MS).map((member) => member.load);
@@ -121,14 +123,14 @@ function take(report) {
   // A node that was just asked for reports needs two of them to measure anything.
   if (load.length) {
     app.history.push({
-      at: app.at,
+      at: report.at_unix_ms,
       writes: sum("writes_per_s"),
       reads: sum("reads_per_s"),
       write_us: worst("write_p99_us"),
       read_us: worst("read_p99_us"),
     });
   }
-  app.history = app.history.filter((one) => app.at - one.at < RECENT_MS);
+  app.history = app.history.filter((one) => one.at <= report.at_unix_ms && report.at_unix_ms - one.at < RECENT_MS);
   // Somebody has logged in. Until now, the page could only say that this is needed.
   if (isWelcome) open();
   refresh();
@@ -202,7 +204,7 @@ function frame() {
   const banner = find("banner");
   banner.hidden = !isOld && !(app.problem && !app.report);
   if (banner.hidden) return;
-  const since = app.at ? ` What you see is from ${new Date(app.at).toLocaleTimeString()}.` : "";
+  const since = app.at ? ` What you see is from ${timeOfDay(app.report.at_unix_ms)}.` : "";
   if (!banner.firstChild) banner.append(h("span", {}), h("span", { class: "others" }));
   const [text, others] = banner.children;
   const next = enter.hidden ? " Trying again." : "";

@@ -2,6 +2,7 @@
 
 import { decodeBytes, reason, Refused, stream } from "./api.js";
 import { archiveCard, standbyCard } from "./archive.js";
+import { clusterTime } from "./clock.js";
 import { bytes, command, h, number, put, say, setBusy } from "./dom.js";
 
 /** Larger backups do not fit into the memory of a page. */
@@ -42,7 +43,7 @@ export function open(root, app) {
       }
       if (missing) throw new Refused(0, { message: "The node ended the backup too early. Nothing was saved; please try again." });
       const url = URL.createObjectURL(new Blob(parts));
-      h("a", { href: url, download: `quorate-${new Date().toISOString().slice(0, 19).replaceAll(":", "")}.db` }).click();
+      h("a", { href: url, download: `quorate-${new Date(clusterTime()).toISOString().slice(0, 19).replaceAll(":", "")}.db` }).click();
       setTimeout(() => URL.revokeObjectURL(url), 60_000);
       put(state, "class", source.doubt ? "warn" : null);
       say(state, `Saved: ${bytes(length)} with ${source.text}. ${source.doubt}Check the file with: quorate snapshot status FILE`);
@@ -55,7 +56,7 @@ export function open(root, app) {
 
   return {
     update({ report }) {
-      archive.update(report.archive, Date.now());
+      archive.update(report.archive, clusterTime());
       standby.update(report.standby);
       // Only a leader knows whether there are any.
       archive.element.hidden = standby.element.hidden = report.leader === null;

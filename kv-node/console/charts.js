@@ -1,51 +1,72 @@
-// The requests per second. The left half of a chart has the last hour, which the members remember, and the right half the last minutes.
+// Charts of the request rates. The time axis is linear, and grows with the available data up to the hour that the members keep.
 
 import { request } from "./api.js";
-import { duration, h, number, put, s, say, span } from "./dom.js";
+import { clusterTime } from "./clock.js";
+import { duration, h, number, put, s, say } from "./dom.js";
 
-/** How long each half goes back. */
+/** How long the page keeps the samples from reports. For earlier times, it uses the members' averages. */
 export const RECENT_MS = 120_000;
-const EARLIER_MS = 3_600_000;
+const MINUTE_MS = 60_000;
+/** The lengths of the time axis in minutes. They are even, so that the label in the middle is a whole number. */
+const WINDOWS = [2, 4, 10, 20, 30, 60];
 /** The time that a figure of the members stands for. They are asked again as often. */
 const PERIOD_MS = 30_000;
 /** Reports that are further apart have a gap between them. */
 const GAP_MS = 3000;
 const WIDTH = 300;
-
-const CHARTS = [
-  ["Writes", "writes", "write_us"],
-  ["Reads", "reads", "read_us"],
-];
+const HEIGHT = 70;
 
 /** Two charts. Returns the function that updates them from the figures of the reports. */
 export function charts(root) {
-  const made = CHARTS.map(([title, field, slow]) => {
-    const value = h("strong", {});
-    const latency = h("span", { class: "soft" });
-    const area = s("path", { class: "area" });
-    const svg = s("svg", { viewBox: `0 0 ${WIDTH} 70`, preserveAspectRatio: "none", "aria-hidden": "true" }, area, s("path", { class: "divide", d: `M${WIDTH / 2} 0V70` }));
-    root.append(h("div", { class: "chart" }, h("p", {}, h("span", {}, title), value, latency), svg, h("p", { class: "axis soft" }, [`${span(EARLIER_MS)} ago`, `${span(RECENT_MS)} ago`, "now"].map((time) => h("span", {}, time)))));
-    return { field, slow, value, latency, area };
-  });
-  let [periods, due] = [[], 0];
+  const updates = [chart(root, "Writes", "writes", "write_us"), chart(root, "Reads", "reads", "read_us")];
+  let periods = [];
+  let loadedAt = -Infinity;
 
   async function load() {
-    due = Date.now() + PERIOD_MS;
+    loadedAt = clusterTime();
     // Earlier releases remember nothing, and the reports say if the node is gone.
-    const found = await request("GET", "/v1/cluster/load").then((response) => response.json(), () => null);
-    periods = found?.map((one) => ({ end: Date.now() - one.age_ms, writes: one.writes_per_s, reads: one.reads_per_s })) ?? periods;
+    const found = await request("GET", "/v1/cluster/load").then((response) => response.json()).catch(() => null);
+    periods = found?.map((one) => ({ end: clusterTime() - one.age_ms, writes: one.writes_per_s, reads: one.reads_per_s })) ?? periods;
   }
 
   return (history) => {
-    if (!document.hidden && Date.now() >= due) load();
-    const [first, last] = [history[0], history.at(-1)];
-    const all = [...pointsOf(periods, first?.at ?? Infinity), ...history];
-    for (const { field, slow, value, latency, area } of made) {
-      say(value, `${number(last?.[field] ?? 0)}/s`);
-      say(latency, last?.[slow] ? `99 % take at most ${duration(last[slow])}` : "");
-      put(area, "d", outline(all, field));
-    }
+    const now = clusterTime();
+    // The time can go back when another node starts to serve the page.
+    if (!document.hidden && Math.abs(now - loadedAt) >= PERIOD_MS) load();
+    const all = [...pointsOf(periods, history[0]?.at ?? now), ...history];
+    const points = all.filter(({ at }) => now - at <= WINDOWS.at(-1) * MINUTE_MS);
+    for (const update of updates) update(points, history.at(-1), now);
   };
+}
+
+/** Adds one chart, and returns the function that updates it. */
+function chart(root, title, field, latencyField) {
+  const value = h("strong", {});
+  const latency = h("span", { class: "soft", title: "99th percentile latency on the slowest node" });
+  const area = s("path", { class: "area" });
+  const grid = s("path", { class: "grid", d: `M0 0H${WIDTH}M0 ${HEIGHT / 2}H${WIDTH}M0 ${HEIGHT}H${WIDTH}` });
+  const svg = s("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", role: "img" }, grid, area);
+  const rates = axis("rates", "0");
+  const times = axis("times", "now");
+  root.append(h("div", { class: "chart" }, h("p", {}, h("span", {}, title), value, latency), rates, svg, times));
+
+  return (points, last, now) => {
+    const scale = scaleOf(points, field, now);
+    say(value, last ? `${number(last[field])}/s` : "–");
+    say(latency, last?.[latencyField] ? `p99 ${duration(last[latencyField])}` : "");
+    label(rates, scale.top, "/s");
+    label(times, scale.minutes, " min ago");
+    put(svg, "aria-label", `${title} in the last ${scale.minutes} minutes: peak ${number(scale.peak)} per second`);
+    put(area, "d", outline(points, field, scale));
+  };
+}
+
+const axis = (name, origin) => h("div", { class: `axis ${name}`, "aria-hidden": "true" }, h("span"), h("span"), h("span", {}, origin));
+
+/** Labels the far end and the middle of an axis. */
+function label({ children: [end, middle] }, value, unit) {
+  say(end, number(value) + unit);
+  say(middle, number(value / 2) + unit);
 }
 
 /** The beginning and the end of each period, up to the time of the first report. */
@@ -54,20 +75,24 @@ const pointsOf = (periods, until) =>
     .filter(({ end }) => end - PERIOD_MS < until)
     .flatMap((one) => [{ ...one, at: one.end - PERIOD_MS }, { ...one, at: Math.min(one.end, until), isJoined: true }]);
 
+/** The shortest axes with round labels that contain all points. */
+function scaleOf(points, field, now) {
+  const peak = Math.max(0, ...points.map((one) => one[field]));
+  const magnitude = 10 ** Math.floor(Math.log10(Math.max(1, peak)));
+  const top = [2, 4, 6, 8, 10].map((factor) => factor * magnitude).find((round) => round >= peak);
+  const minutes = WINDOWS.find((length) => points.every(({ at }) => now - at <= length * MINUTE_MS));
+  return { peak, top, minutes, now };
+}
+
 /** The outline of a chart, with a gap where nothing was measured. */
-export function outline(points, field) {
-  const top = Math.max(1, ...points.map((one) => one[field]));
+export function outline(points, field, { top, minutes, now }) {
   // By time, so that old figures do not look recent after a pause.
-  const x = (one) => {
-    const age = points.at(-1).at - one.at;
-    const halves = age <= RECENT_MS ? age / RECENT_MS : 1 + (age - RECENT_MS) / (EARLIER_MS - RECENT_MS);
-    return (WIDTH - (Math.min(2, halves) * WIDTH) / 2).toFixed(1);
-  };
-  const y = (one) => (68 - (one[field] / top) * 62).toFixed(1);
+  const x = (one) => (WIDTH * (1 - (now - one.at) / (minutes * MINUTE_MS))).toFixed(1);
+  const y = (one) => (HEIGHT * (1 - one[field] / top)).toFixed(1);
   const parts = [];
   points.forEach((one, index) => {
     if (index === 0 || (!one.isJoined && one.at - points[index - 1].at > GAP_MS)) parts.push([]);
     parts.at(-1).push(one);
   });
-  return parts.map((part) => `M${x(part[0])} 70L${part.map((one) => `${x(one)} ${y(one)}`).join("L")}L${x(part.at(-1))} 70Z`).join("");
+  return parts.map((part) => `M${x(part[0])} ${HEIGHT}L${part.map((one) => `${x(one)} ${y(one)}`).join("L")}L${x(part.at(-1))} ${HEIGHT}Z`).join("");
 }

@@ -323,11 +323,11 @@ function usage() {
     try {
       const found = await (await request("GET", "/v1/cluster/usage", { signal: AbortSignal.timeout(USAGE_WITHIN_MS) })).json();
       USAGE.forEach(([, field, read, label], at) => ranking(lists[at], found[field].map(read), label));
-      [isKnown, due] = [true, Date.now() + USAGE_MS];
+      [isKnown, due] = [true, performance.now() + USAGE_MS];
       element.classList.remove("stale");
     } catch (error) {
       // Behind a balancer, another node may know the request.
-      due = Date.now() + ([403, 404].includes(error.status) ? USAGE_REFUSED_MS : USAGE_MS);
+      due = performance.now() + ([403, 404].includes(error.status) ? USAGE_REFUSED_MS : USAGE_MS);
       element.classList.add("stale");
     }
   }
@@ -335,7 +335,7 @@ function usage() {
   function update({ report, age }) {
     put(element, "hidden", isKnown && !report.hides_busiest ? null : "");
     // Each refusal would be a line in the audit log.
-    if (!report.hides_busiest && !document.hidden && age() < OLD_MS && Date.now() >= due) load();
+    if (!report.hides_busiest && !document.hidden && age() < OLD_MS && performance.now() >= due) load();
   }
 
   return { element, update };

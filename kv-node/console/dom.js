@@ -172,3 +172,6 @@ export function clockTime(ms) {
   const local = new Date(ms + minutes * 60_000).toISOString().slice(0, 23).replace("T", " ");
   return `${local} ${minutes < 0 ? "-" : "+"}${offset}`;
 }
+
+/** `15:30:00`, in the browser's time zone. */
+export const timeOfDay = (ms) => clockTime(ms).split(/[ .]/)[1];

@@ -25,10 +25,10 @@ export const ages = () => request("GET", "/v1/cluster/revisions").then((response
 
 /** Between which times something happened that came with one of the revisions from `from` to `to`. */
 export function between(from, to, ages) {
-  const times = (known) => known.map(({ age_ms }) => Date.now() - age_ms);
+  const times = (known) => known.map(({ age_ms }) => performance.now() - age_ms);
   return {
     after: Math.max(-Infinity, ...times(ages.filter(({ revision }) => revision < from))),
-    before: Math.min(Date.now(), ...times(ages.filter(({ revision }) => revision >= to))),
+    before: Math.min(performance.now(), ...times(ages.filter(({ revision }) => revision >= to))),
   };
 }
 

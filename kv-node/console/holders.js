@@ -23,12 +23,12 @@ const hex = (id) => BigInt(id).toString(16);
 /** The name of the lock or election in whose queue a key is, or null. Such keys end with the ID of their lease, as etcd's clients create them. */
 const queueOf = (key, lease) => (key.endsWith(`/${hex(lease)}`) ? key.slice(0, key.lastIndexOf("/")) : null);
 /** The time until a moment. */
-const left = (ends) => span(Math.max(0, ends - Date.now()));
+const left = (ends) => span(Math.max(0, ends - performance.now()));
 
 /** A lease with the names of its keys, and when it ends unless it is renewed. */
 async function details(ID) {
   const { TTL = 0, keys = [], grantedTTL } = await etcd("lease/timetolive", { ID, keys: true });
-  return { ID, grantedTTL, isOver: Number(TTL) < 0, ends: Date.now() + TTL * 1000, keys: keys.map((key) => text(decodeBytes(key))) };
+  return { ID, grantedTTL, isOver: Number(TTL) < 0, ends: performance.now() + TTL * 1000, keys: keys.map((key) => text(decodeBytes(key))) };
 }
 
 export function open(root, app) {
@@ -159,7 +159,7 @@ export function open(root, app) {
   function date(name, one, isFirst, known) {
     const id = placeOf(name, one, isFirst);
     if (!places.has(id)) {
-      const place = { from: one.revision, to: isFirst ? one.latest : one.revision, after: -Infinity, before: Date.now() };
+      const place = { from: one.revision, to: isFirst ? one.latest : one.revision, after: -Infinity, before: performance.now() };
       places.set(id, place);
       // Without it, the lease stands for the holder.
       if (isFirst) searches = searches.then(async () => isOpen && (place.writer = await writer(one.key, one.revision))).catch(() => {});
@@ -204,7 +204,7 @@ export function open(root, app) {
 
   function describe(item, one, at) {
     const { after, before } = one.place;
-    const passed = Math.max(1000, Date.now() - before);
+    const passed = Math.max(1000, performance.now() - before);
     const since = (before - after <= Math.max(EXACT_MS, passed / 8) ? "" : "at least ") + span(passed);
     const [holder, state, lease] = item.children;
     put(item, "class", at === 0 ? "holder" : "");

@@ -1,8 +1,9 @@
 // Keys as a tree, their values and revisions, and changes to them.
 
 import { decodeBytes, encode, encodeBytes, etcd, isTemporary, leaseId, nameOf, percentEncoded, prefixEnd, reason, Refused, request, stream, text, visible } from "./api.js";
+import { clusterTime } from "./clock.js";
 import { difference } from "./diff.js";
-import { bytes, command, empty, h, keep, number, put, say, span } from "./dom.js";
+import { bytes, command, empty, h, keep, number, put, say, span, timeOfDay } from "./dom.js";
 import { bin, folderHistory, history } from "./history.js";
 import { restore, restoreToMoment, undo } from "./restore.js";
 import { curl, curlEtcd, quorate } from "./shell.js";
@@ -203,7 +204,7 @@ export function open(root, app, prefix) {
   function note({ type, kv }) {
     const key = decodeBytes(kv.key);
     const what = type === "DELETE" ? "deleted " : "written ";
-    changes.prepend(h("li", {}, h("strong", {}, what), visible(nameOf(key)), h("span", { class: "soft" }, ` revision ${number(Number(kv.mod_revision))}, seen at ${new Date().toLocaleTimeString()}`)));
+    changes.prepend(h("li", {}, h("strong", {}, what), visible(nameOf(key)), h("span", { class: "soft" }, ` revision ${number(Number(kv.mod_revision))}, seen at ${timeOfDay(clusterTime())}`)));
     if (changes.children.length > CHANGES_MAX) changes.lastChild.remove();
     if (selected && nameOf(selected) === nameOf(key)) again ??= setTimeout(() => ((again = null), selected && show(selected)), REFRESH_MS);
   }
@@ -376,7 +377,7 @@ async function replace(key, { revision }, value) {
 async function countDown(element, id, isOver, ended) {
   const lease = ` · lease ${leaseId(id)}`;
   let known = null;
-  const show = () => say(element, known ? `${lease}: ${span(Math.max(0, known.ends - Date.now()))} of ${span(known.granted)} left` : lease);
+  const show = () => say(element, known ? `${lease}: ${span(Math.max(0, known.ends - performance.now()))} of ${span(known.granted)} left` : lease);
   const timer = setInterval(show, 1000);
   while (!isOver()) {
     try {
@@ -387,7 +388,7 @@ async function countDown(element, id, isOver, ended) {
         ended();
         break;
       }
-      known = { ends: Date.now() + left * 1000, granted: grantedTTL * 1000 };
+      known = { ends: performance.now() + left * 1000, granted: grantedTTL * 1000 };
     } catch {
       // Without a quorum, nobody knows. It lasts at least until there is one again.
       known = null;

@@ -4,7 +4,8 @@
 // deployment has one.
 
 import { events, isLoggedIn } from "./api.js";
-import { ago, duration, h, keep, keepFocus, number, put, say, setBusy, span } from "./dom.js";
+import { clusterTime } from "./clock.js";
+import { ago, duration, h, keep, keepFocus, number, put, say, setBusy, span, timeOfDay } from "./dom.js";
 import { nameForm } from "./register.js";
 
 const RETRY_MS = 1000;
@@ -70,7 +71,7 @@ export function start(changed) {
       ending = new AbortController();
       try {
         for await (const demo of events("/events", ending.signal, { fetch: (path, signal) => ask("GET", path, signal) })) {
-          if (demo.operations !== lesson.demo?.operations) lesson.workedAt = Date.now();
+          if (demo.operations !== lesson.demo?.operations) lesson.workedAt = performance.now();
           [lesson.demo, lesson.isKnown, lesson.pause] = [demo, true, worstPause(lesson.pause, demo)];
           changed();
         }
@@ -329,8 +330,8 @@ function panel(lesson, app) {
   /** Called with every report. */
   lesson.draw = () => {
     const { demo } = lesson;
-    const isLeaderless = app.report?.leader === null && Date.now() - app.ledAt > STALLED_MS;
-    const isStalled = isLeaderless || Date.now() - lesson.workedAt > STALLED_MS;
+    const isLeaderless = app.report?.leader === null && performance.now() - app.ledAt > STALLED_MS;
+    const isStalled = isLeaderless || performance.now() - lesson.workedAt > STALLED_MS;
     put(verdict, "class", `verdict ${demo?.violation ? "bad" : isStalled || demo?.undecided ? "warn" : "good"}`);
     say(verdict, demo ? judged(demo, isStalled && cause(app)) : "The demo does not respond.");
     pause.hidden = !demo || !lesson.pause;
@@ -350,7 +351,7 @@ function table(reads) {
   const known = current(reads);
   const answer = (read) => {
     if (!read) return h("td", { class: "soft" }, "no answer");
-    const value = read.unix_ms === null ? "no such key" : new Date(read.unix_ms).toLocaleTimeString();
+    const value = read.unix_ms === null ? "no such key" : timeOfDay(read.unix_ms);
     if (known === null) return h("td", { class: "warn" }, value);
     if (read.unix_ms >= known) return h("td", { class: "good" }, `${value}, up to date`);
     return h("td", { class: "warn" }, read.unix_ms === null ? `${value}, outdated` : `${value}, ${span(known - read.unix_ms)} old`);
@@ -371,7 +372,7 @@ function table(reads) {
 /** For how long no write was acknowledged, or has not been until now. */
 function paused({ ms, ended_at_unix_ms }) {
   if (ended_at_unix_ms === null) return `No write has been acknowledged for ${ms < 1000 ? duration(ms * 1000) : span(ms)}.`;
-  return `No write was acknowledged for ${duration(ms * 1000)} (${ago(Date.now() - ended_at_unix_ms)}).`;
+  return `No write was acknowledged for ${duration(ms * 1000)} (${ago(clusterTime() - ended_at_unix_ms)}).`;
 }
 
 /** Why the checker cannot write, as the end of a sentence. */

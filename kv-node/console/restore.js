@@ -1,6 +1,7 @@
 // Undoes a revision, or makes a key or a folder what it was at an earlier one, after a preview.
 
 import { bytesOf, isTemporary, isUnknown, nameOf, percentEncoded, reason, request, visible } from "./api.js";
+import { clusterTime } from "./clock.js";
 import { computed, difference } from "./diff.js";
 import { command, h, keyCount, number, sentence } from "./dom.js";
 import { curl, quorate } from "./shell.js";
@@ -26,7 +27,7 @@ export function moment(typed) {
 
 /** In UTC; null if there is no such time here, or two. */
 function localTime([, year, month, day, hour = "0", minute = "0", second = "0", half]) {
-  const today = new Date();
+  const today = new Date(clusterTime());
   const date = year ? [Number(year), month - 1, Number(day)] : [today.getFullYear(), today.getMonth(), today.getDate()];
   const hours = half ? (hour % 12) + (half.toLowerCase() === "pm" ? 12 : 0) : Number(hour);
   const time = new Date(...date, hours, Number(minute), 0, Math.round(second.replace(",", ".") * 1000));

@@ -446,8 +446,8 @@ async fn seven_nodes_are_drawn_and_charts_have_gaps() {
 
     let outline =
         "const history = [[0, 1], [2000, 2], [18000, 1], [20000, 0]].map(([at, writes]) => ({ at, writes }));
-        return import('./charts.js').then(({ outline }) => outline(history, 'writes'))";
-    let expected = "M275.0 70L275.0 37.0L277.5 6.0L277.5 70ZM297.5 70L297.5 37.0L300.0 68.0L300.0 70Z";
+        return import('./charts.js').then(({ outline }) => outline(history, 'writes', { top: 2, minutes: 2, now: 20000 }))";
+    let expected = "M250.0 70L250.0 35.0L255.0 0.0L255.0 70ZM295.0 70L295.0 35.0L300.0 70.0L300.0 70Z";
     assert_eq!(browser.run(outline).await, json!(expected));
     console.end().await;
 }

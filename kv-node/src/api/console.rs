@@ -36,6 +36,7 @@ const FILES: &[(&str, &str, &str)] = files![
     "app.js": "text/javascript",
     "api.js": "text/javascript",
     "dom.js": "text/javascript",
+    "clock.js": "text/javascript",
     "shell.js": "text/javascript",
     "table.js": "text/javascript",
     "cluster.js": "text/javascript",
