@@ -62,7 +62,7 @@ function timelineRow(timeline, all, isOwn) {
     [String(timeline.number), h("div", { class: "soft remarks" }, remarks.filter(Boolean).join(", "))],
     timeline.ranges.length ? [bar(timeline, all), lines(({ first, last }) => `${clockTime(first.unix_ms)} to ${clockTime(last.unix_ms)}`)] : "nothing yet",
     lines(({ first, last }) => `${number(first.revision)} to ${number(last.revision)}`),
-    String(timeline.ranges.reduce((sum, range) => sum + range.backups, 0)),
+    number(timeline.ranges.reduce((sum, range) => sum + range.backups, 0)),
     bytes(timeline.bytes),
   ];
   return h("tr", {}, cells.map((cell, at) => h("td", { "data-title": COLUMNS[at] }, ...[cell].flat(2))));

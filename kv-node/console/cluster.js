@@ -1,7 +1,7 @@
 // The first page: who leads, how far each member is, what is wrong, and what happened.
 
 import { etcd, request, visible } from "./api.js";
-import { ago, bytes, clockTime, command, h, keep, keyCount, number, put, s, say, setCommand, span } from "./dom.js";
+import { ago, bytes, clockTime, command, grouped, h, keep, keyCount, number, put, s, say, setCommand, span } from "./dom.js";
 import { charts } from "./charts.js";
 import { link } from "./keys.js";
 import { undo } from "./lesson.js";
@@ -91,7 +91,7 @@ function headline({ summary, detail }, app, report) {
   const isAtRisk = report.problems.length > 0 || (!report.failure_tolerance && report.voters > 1);
   const worst = report.leader === null || report.failure_tolerance < 0 ? "bad" : isAtRisk ? "warn" : "good";
   put(summary, "class", worst);
-  const leader = report.leader === null ? "" : `${nameOf(report, report.leader)} leads in term ${report.term} · `;
+  const leader = report.leader === null ? "" : `${nameOf(report, report.leader)} leads in term ${number(report.term)} · `;
   say(detail, `${leader}as seen by ${nameOf(report, report.reported_by)}, ${ago(app.age())}`);
 }
 
@@ -101,14 +101,14 @@ function aboutArchive(archive) {
   if (!archive) return "";
   if (archive.is_refused) return "Archive: nothing is uploaded";
   if (archive.revision === null) return "Archive: has nothing from this leader yet";
-  return archive.backup_unix_ms === null ? "Archive: waits for a full backup" : `Archive: ${lag(archive.lag_ms)}, at revision ${archive.revision}`;
+  return archive.backup_unix_ms === null ? "Archive: waits for a full backup" : `Archive: ${lag(archive.lag_ms)}, at revision ${number(archive.revision)}`;
 }
 
 function aboutStandby(standby) {
   if (!standby) return "";
   const words = {
     seeding: "Standby: copies a full backup",
-    following: `Standby, which rejects writes: ${lag(standby.lag_ms)}, at revision ${standby.revision}`,
+    following: `Standby, which rejects writes: ${lag(standby.lag_ms)}, at revision ${number(standby.revision)}`,
     promoting: "Standby: takes over",
     primary: standby.of && "Primary: becomes the standby again if the other cluster takes over",
   };
@@ -148,8 +148,8 @@ function problems(list, found) {
   // The numbers in a text change: the element is kept, so that its command can still be copied.
   const key = ({ text, fix, command }) => `${text.replace(/[\d.]+ (%|(s|min|h|days|entries|MiB|revisions)\b)/g, "")} ${fix} ${Boolean(command)}`;
   keep(list, found, key, create, (element, problem) => {
-    say(element.querySelector("strong"), problem.text);
-    say(element.querySelector(".evidence"), (problem.evidence ?? []).join("\n"));
+    say(element.querySelector("strong"), grouped(problem.text));
+    say(element.querySelector(".evidence"), grouped((problem.evidence ?? []).join("\n")));
     if (problem.command) setCommand(element.querySelector(".command"), problem.command);
   });
 }
@@ -250,13 +250,12 @@ function log(strip, indexes, member, report) {
   const oldest = log.terms[0]?.from ?? log.last;
   older.style.right = `calc(100% - ${place(oldest)})`;
   older.style.width = `calc(${place(oldest)} - ${place(log.first)})`;
-  keep(terms, log.terms, (term) => term.term, () => h("span"), (element, term) => {
+  keep(terms, log.terms, (term) => term.term, (term) => h("span", {}, h("small", {}, number(term.term)), h("small", {}, "term ")), (element, term) => {
     const next = log.terms.find((other) => other.term > term.term)?.from ?? log.last;
     put(element, "class", `term-${term.term % 4}`);
-    say(element, `term ${term.term}`);
     element.style.right = `calc(100% - ${place(next)})`;
     element.style.width = `calc(${place(next)} - ${place(term.from)})`;
-    put(element, "title", `Term ${term.term}, from entry ${number(term.from)}`);
+    put(element, "title", `Term ${number(term.term)}, from entry ${number(term.from)}`);
   });
   keep(marks, Object.keys(MARKS), (mark) => mark, (mark) => h("span", { class: mark }), (element, mark) => {
     element.hidden = !log[mark];
@@ -275,7 +274,7 @@ const entry = (event) =>
   h(
     "li",
     { class: event.kind },
-    h("span", {}, event.text),
+    h("span", {}, grouped(event.text)),
     h("time", { dateTime: new Date(event.at_unix_ms).toISOString(), title: clockTime(event.at_unix_ms) }),
   );
 

@@ -101,6 +101,9 @@ const tenths = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
 /** `12,345`, and `0.5` below 10. */
 export const number = (value) => (value < 10 ? tenths : whole).format(value);
 
+/** Groups the digits of counts in a node's message, and leaves ports and IDs as they are. */
+export const grouped = (text) => text.replace(/(?<=\b(?:revision|entry|term) )\d{4,}\b|(?<=^| )\d{4,}(?= (?:revisions|entries|keys|MiB)\b)/g, (digits) => number(Number(digits)));
+
 /** `1 key`, `12,345 keys` */
 export const keyCount = (count) => `${number(count)} ${count === 1 ? "key" : "keys"}`;
 

@@ -105,7 +105,7 @@ export function open(root, app) {
     note(await Promise.all(unsearched.slice(0, LEASES_MAX).map(details)));
     unsearched = unsearched.slice(LEASES_MAX);
     isSearched ||= !unsearched.length;
-    say(partial, isSearched ? "" : `Searching for more locks and elections: ${unsearched.length} leases to go.`);
+    say(partial, isSearched ? "" : `Searching for more locks and elections: ${number(unsearched.length)} leases to go.`);
   }
 
   function create({ ID }) {
@@ -125,7 +125,7 @@ export function open(root, app) {
     say(children[1], `${left(ends)} of ${span(grantedTTL * 1000)}`);
     // The lease is already in the first column.
     const shown = keys.slice(0, 3).map((key) => (queueOf(key, ID) === null ? key : `${queueOf(key, ID)} (lock or election)`));
-    say(children[2], shown.join(", ") + (keys.length > 3 ? ` and ${keys.length - 3} more` : ""));
+    say(children[2], shown.join(", ") + (keys.length > 3 ? ` and ${number(keys.length - 3)} more` : ""));
   }
 
   async function loadQueues() {

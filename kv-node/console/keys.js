@@ -333,7 +333,7 @@ async function details(root, key, app, changed) {
       return app.ask("This value cannot be edited here", ["It is not plain text. From a file:", command(`${line} < FILE`)], [], "Close");
     }
     let seen = current;
-    const explained = () => (seen.revision ? `It is only written if the key is still at revision ${seen.revision}.` : "The key has been deleted. It is only written if it still does not exist.");
+    const explained = () => (seen.revision ? `It is only written if the key is still at revision ${number(seen.revision)}.` : "The key has been deleted. It is only written if it still does not exist.");
     let meanwhile = [];
     // After a failure, the text is still there.
     for (let typed = old; ; ) {

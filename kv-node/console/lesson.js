@@ -165,7 +165,7 @@ const STEPS = [
     offers: (app) => stopLeader("kill", app),
     isDone: hasNewLeader,
     explanation: (app) =>
-      `The others noticed that it was gone, and held an election. ${leader(app).name} got the votes of a majority and leads now. Every election begins a new term: this is term ${app.report.term}. The strip on each card is the node's log, where the next term has another colour.`,
+      `The others noticed that it was gone, and held an election. ${leader(app).name} got the votes of a majority and leads now. Every election begins a new term: this is term ${number(app.report.term)}. The strip on each card is the node's log, where the next term has another colour.`,
   },
   {
     title: "Bring it back",

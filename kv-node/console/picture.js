@@ -9,6 +9,9 @@ const RING = { x: 200, y: 150, radius: 102 };
 /** Size of a label, which is as wide as its characters. */
 const LABEL = { character: 6.2, margin: 12, height: 17 };
 
+/** The most characters of a name that fit into a circle, its largest font size, and the limit on font size times characters. */
+const NAME = { charsMax: 13, sizeMax: 15, room: 116 };
+
 const ROLES = { leader: "leader", voter: "follower", learner: "learner" };
 export const HEALTH = {
   healthy: "",
@@ -86,9 +89,18 @@ export function picture(svg, app, report) {
     const { x, y } = at.get(member.id);
     put(element, "transform", `translate(${x} ${y})`);
     put(element, "class", `dot ${member.role}${isOut(member) ? " out" : ""}${member.health === "no_leader" ? " lost" : ""}${["stalled", "impaired"].includes(member.health) ? ` ${member.health}` : ""}`);
-    say(element.children[1], member.name || "new");
+    drawName(element.children[1], member.name || "new");
+    say(element.lastChild, `${member.name || "new"}: ${word(member)}`);
     say(element.children[2], word(member));
   });
+}
+
+/** Shrinks a name to fit its circle. A very long one keeps its end, which is where the names of replicas differ. */
+function drawName(element, name) {
+  const chars = [...name];
+  const shown = chars.length > NAME.charsMax ? ["…", ...chars.slice(1 - NAME.charsMax)] : chars;
+  say(element, shown.join(""));
+  element.style.fontSize = `${Math.min(NAME.sizeMax, NAME.room / shown.length)}px`;
 }
 
 /** One fault for each link or member at most, the most urgent. Each has its `text`, and the `ids` of one member or two. */
@@ -123,7 +135,7 @@ function drawFaults(lines, labels, faults, at) {
 
 const line = () => s("g", {}, s("path"));
 /** A link to the card of a member. The address stays, because it names the page. */
-const dot = (member) => s("a", { href: "#/", onclick: (event) => (event.preventDefault(), showCard(member)) }, s("circle", { r: 40 }), s("text", { y: -4 }), s("text", { y: 10, class: "small" }));
+const dot = (member) => s("a", { href: "#/", onclick: (event) => (event.preventDefault(), showCard(member)) }, s("circle", { r: 40 }), s("text", { y: -4 }), s("text", { y: 10, class: "small" }), s("title"));
 
 function showCard({ id }) {
   const card = document.getElementById(`member-${id}`);

@@ -3,7 +3,7 @@
 // quorate/trace/, and is deleted again.
 
 import { reason, request } from "./api.js";
-import { duration, h, say, setBusy } from "./dom.js";
+import { duration, h, number, say, setBusy } from "./dom.js";
 
 const STAGES = {
   sent: "request sent",
@@ -88,7 +88,7 @@ function draw(root, trace, way, leader) {
     h("li", { class: step.stage }, h("span", {}, time(step)), h("span", {}, h("strong", {}, step.member), ` ${STAGES[step.stage] ?? step.stage}`)),
   );
   root.replaceChildren(
-    h("p", {}, "Completed in ", h("strong", {}, duration(total_us)), `, as entry ${trace.index} of the log.`),
+    h("p", {}, "Completed in ", h("strong", {}, duration(total_us)), `, as entry ${number(trace.index)} of the log.`),
     ...rows,
     h("ol", { class: "steps" }, list),
     h("p", { class: "soft" }, "≈ estimated: the clocks of different machines cannot be compared exactly."),
