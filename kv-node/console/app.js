@@ -4,6 +4,7 @@ import { allowLogin, events, isAboutLogin, isLoggedIn, isUnknown, logOut, onLogi
 import { RECENT_MS } from "./charts.js";
 import { setClusterTime } from "./clock.js";
 import { h, keep, put, say, sentence, timeOfDay } from "./dom.js";
+import { guardFocus } from "./focus.js";
 import * as backups from "./backups.js";
 import * as cluster from "./cluster.js";
 import * as holders from "./holders.js";
@@ -285,6 +286,7 @@ onLogin((message) =>
 const reload = ({ target }) => target.hash === location.hash && open();
 find("tabs").append(...PAGES.map(([path, title]) => h("a", { href: `#/${path}`, "data-path": path, onclick: reload }, title)));
 find("tools").append(enter, leave, lock);
+guardFocus(find("main"), find("dialog"));
 addEventListener("hashchange", open);
 // Ages grow between two reports.
 setInterval(refresh, 1000);

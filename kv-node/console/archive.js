@@ -9,7 +9,7 @@ const COLUMNS = ["Timeline", "Can be restored", "Revisions", "Full backups", "Si
  * @returns {{ element: HTMLElement, update: (archive: object | undefined, nowMs: number) => void }}
  */
 export function archiveCard() {
-  const state = h("p", { role: "status" });
+  const state = h("p", {});
   const detail = h("p", { class: "soft" });
   const rows = h("tbody", {});
   const head = h("thead", {}, h("tr", {}, COLUMNS.map((title) => h("th", {}, title))));
@@ -87,7 +87,7 @@ function bar(timeline, all) {
  * @returns {{ element: HTMLElement, update: (standby: object | undefined) => void }}
  */
 export function standbyCard() {
-  const state = h("p", { role: "status" });
+  const state = h("p", {});
   const detail = h("p", { class: "soft" });
   const promote = command("quorate standby promote");
   const element = h("section", { class: "card copies" }, h("h2", {}, "Standby"), state, detail, promote);

@@ -32,6 +32,7 @@ export function open(root, app) {
     let missing = 1;
     let source = null;
     put(state, "class", null);
+    put(state, "aria-busy", "true");
     try {
       for await (const { header, blob, remaining_bytes = 0 } of stream("maintenance/snapshot", {})) {
         source ??= origin(app.report, header);
@@ -50,6 +51,7 @@ export function open(root, app) {
     } catch (error) {
       say(state, reason(error));
     } finally {
+      put(state, "aria-busy", null);
       setBusy(button, false);
     }
   }

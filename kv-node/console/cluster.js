@@ -19,7 +19,7 @@ const DISARM = "quorate alarm disarm";
 
 export function open(root, app) {
   const parts = {
-    summary: h("h1", {}),
+    summary: h("h1", { "aria-live": "polite" }),
     detail: h("p", { class: "soft" }),
     learners: h("p", { class: "soft" }),
     archive: h("p", { class: "soft" }),
@@ -29,7 +29,7 @@ export function open(root, app) {
     picture: s("svg", { viewBox: "0 0 400 300", role: "group", class: "picture" }),
     charts: h("div", { class: "charts" }),
     members: h("ul", { class: "members", "aria-label": "Members" }),
-    timeline: h("ol", { class: "timeline" }),
+    timeline: h("ol", { class: "timeline", "aria-label": "Events", tabIndex: 0 }),
     busiest: h("ul", { class: "busiest" }),
   };
   const way = trace.panel(() => nameOf(app.report, app.report.leader));

@@ -2,6 +2,7 @@
 
 import { bytesOf, decodeBytes, encode, encodeBytes, etcd, nameOf, percentEncoded, reason, Refused, request, stream, visible } from "./api.js";
 import { clockTime, h, keyCount, number, put, say, setBusy } from "./dom.js";
+import { oneTabStop } from "./focus.js";
 import { compared, moment, MOMENTS, scope, titleOf, unreadMoment } from "./restore.js";
 
 /** Number of revisions that are shown at a time. */
@@ -249,7 +250,7 @@ export function folderHistory(prefix, { choose, undo, restore }, signal) {
 export function bin(range, folder, { choose, review, restore }, signal) {
   const title = h("h3", {}, "Deleted keys");
   const header = h("header", {}, title);
-  const list = h("ul", { class: "tree" });
+  const list = oneTabStop(h("ul", { class: "tree" }));
   const past = deletions(range, signal);
   const known = new Map();
   const opened = new Set();

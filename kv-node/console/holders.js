@@ -2,6 +2,7 @@
 
 import { decodeBytes, encode, etcd, leaseId, prefixEnd, reason, text } from "./api.js";
 import { command, empty, h, keep, number, put, say, span } from "./dom.js";
+import { oneTabStop } from "./focus.js";
 import { ages, between, deleted, writer } from "./history.js";
 import { matches, omitted, row, searchField, table } from "./table.js";
 
@@ -33,7 +34,7 @@ async function details(ID) {
 
 export function open(root, app) {
   const locks = h("div", { class: "stack", hidden: true });
-  const leases = h("tbody", {});
+  const leases = oneTabStop(h("tbody", {}));
   const count = h("span", { class: "soft" }, "loading …");
   const [moreQueues, moreLeases] = [h("p", { class: "soft" }), h("p", { class: "soft", role: "status" })];
   const filter = searchField("Search locks by name, and leases by ID", () => wake());
@@ -80,6 +81,7 @@ export function open(root, app) {
     if (!isOpen) return;
     listed = found.filter((lease) => !lease.isOver);
     say(count, number(ids.length));
+    put(moreLeases, "aria-live", filter.value ? "polite" : "off");
     say(moreLeases, omitted("leases", ids.length, wanted.length, first.size));
     note(listed);
     forget(new Set(ids));
@@ -115,7 +117,7 @@ export function open(root, app) {
       const text = ["This deletes its keys at once.", command(`quorate lease revoke ${id}`)];
       if (await app.ask(`Revoke lease ${id}?`, text, [], "Revoke")) await app.attempt(() => etcd("lease/revoke", { ID }));
     };
-    const button = h("button", { type: "button", class: "quiet danger", onclick: revoke }, "Revoke");
+    const button = h("button", { type: "button", class: "quiet danger", "aria-label": `Revoke lease ${id}`, onclick: revoke }, "Revoke");
     const element = row(COLUMNS, button);
     element.firstChild.append(h("code", {}, id));
     return element;
@@ -218,6 +220,7 @@ export function open(root, app) {
 
   async function repeat() {
     while (isOpen) {
+      if (document.hidden) await new Promise((done) => document.addEventListener("visibilitychange", done, { once: true }));
       const searched = filter.value;
       try {
         await load();

@@ -4,6 +4,7 @@ import { decodeBytes, encode, encodeBytes, etcd, isTemporary, leaseId, nameOf, p
 import { clusterTime } from "./clock.js";
 import { difference } from "./diff.js";
 import { bytes, command, empty, h, keep, number, put, say, span, timeOfDay } from "./dom.js";
+import { focusOn, oneTabStop } from "./focus.js";
 import { bin, folderHistory, history } from "./history.js";
 import { restore, restoreToMoment, undo } from "./restore.js";
 import { curl, curlEtcd, quorate } from "./shell.js";
@@ -29,14 +30,14 @@ const pathOf = (key) => `/v1/kv/${percentEncoded(key)}`;
 const keyOf = (item) => (item.key === undefined ? decodeBytes(item.key_base64) : utf8.encode(item.key));
 
 export function open(root, app, prefix) {
-  const list = h("ul", { class: "tree", "data-empty": "Loading …" });
+  const list = oneTabStop(h("ul", { class: "tree", "aria-label": "Keys", "data-empty": "Loading …" }));
   const crumbs = h("nav", { class: "crumbs", "aria-label": "Folder" });
   const more = h("button", { class: "quiet", type: "button", hidden: true, onclick: () => load(true) }, "Load more");
   const deleted = h("div", {});
   const search = h("input", { type: "search", placeholder: "Keys that begin with …", "aria-label": "Search by prefix", oninput: later });
   const live = h("label", { class: "switch" }, h("input", { type: "checkbox", onchange: follow }), "Live");
-  const detail = h("section", { class: "card detail" }, empty("No key selected", "Choose one to see its value and its history."));
-  const changes = h("ol", { class: "changes", "aria-live": "polite", hidden: true });
+  const detail = h("section", { class: "card detail", "aria-label": "Details" }, empty("No key selected", "Choose one to see its value and its history."));
+  const changes = h("ol", { class: "changes", "aria-label": "Live changes", tabIndex: 0, hidden: true });
   root.append(
     h("header", { class: "state" }, h("h1", {}, "Keys")),
     h("div", { class: "toolbar" }, search, live, h("button", { type: "button", class: "quiet", onclick: () => review(utf8.encode(prefixOfList())) }, "History"), h("button", { type: "button", class: "quiet", onclick: recall }, "Deleted keys"), h("button", { type: "button", onclick: create }, "New key")),
@@ -143,7 +144,11 @@ export function open(root, app, prefix) {
   }
 
   /** On a phone, the details are below the list. */
-  const reveal = () => detail.firstElementChild.scrollIntoView({ block: "nearest" });
+  function reveal() {
+    detail.firstElementChild.scrollIntoView({ block: "nearest" });
+    // A slow response must not interrupt somebody who has started to type.
+    if (document.activeElement !== search) focusOn(detail.querySelector("h2") ?? detail);
+  }
 
   function showFolder(prefix) {
     [selected, reviewed] = [null, prefix];

@@ -203,7 +203,9 @@ function aboutName(entry) {
 }
 
 function panel(lesson, app) {
-  const verdict = h("p", { class: "verdict", role: "status" });
+  const verdict = h("p", { class: "verdict" });
+  // The verdict's count changes all the time, so screen readers announce only a violation.
+  const violation = h("p", { class: "spoken", role: "alert" });
   const title = h("h2", {});
   // It gets the focus from a button that goes away, so Tab leads to the next one, and a second Enter kills no node.
   const text = h("p", { role: "status", tabIndex: -1 });
@@ -223,7 +225,7 @@ function panel(lesson, app) {
   const reads = h("div", { class: "scroll", role: "status" });
   // Visitors who press a button further down see there that the tour goes on. The page itself does not move.
   const back = h("button", { type: "button", class: "back", hidden: true, onclick: () => root.focus() }, "The tour goes on ↑");
-  const root = h("section", { class: "card lesson", tabIndex: -1 }, h("div", {}, dots, title, text, naming, form, offered, h("div", { class: "buttons" }, next, again), h("p", {}, lookUp)), h("div", {}, verdict, pause, h("div", { class: "buttons" }, add, comparison()), joining, about, trouble, reads), back);
+  const root = h("section", { class: "card lesson", tabIndex: -1 }, h("div", {}, dots, title, text, naming, form, offered, h("div", { class: "buttons" }, next, again), h("p", {}, lookUp)), h("div", {}, verdict, violation, pause, h("div", { class: "buttons" }, add, comparison()), joining, about, trouble, reads), back);
   // It outlives this page, so that the tour goes on after a look at another one, or after a reload.
   let tour = JSON.parse(sessionStorage.getItem("tour")) ?? { step: 0, begin: {}, done: false };
   let shown = null;
@@ -334,6 +336,7 @@ function panel(lesson, app) {
     const isStalled = isLeaderless || performance.now() - lesson.workedAt > STALLED_MS;
     put(verdict, "class", `verdict ${demo?.violation ? "bad" : isStalled || demo?.undecided ? "warn" : "good"}`);
     say(verdict, demo ? judged(demo, isStalled && cause(app)) : "The demo does not respond.");
+    say(violation, demo?.violation ? `A guarantee was violated. ${demo.violation}` : "");
     pause.hidden = !demo || !lesson.pause;
     say(pause, pause.hidden ? "" : paused(lesson.pause));
     const absent = demo?.nodes.find(({ name }) => app.report?.members.every((member) => member.name !== name));

@@ -2,6 +2,7 @@
 
 import { decodeBytes, encode, etcd, isAboutLogin, isTemporary, nameOf, prefixEnd, reason, Refused, visible } from "./api.js";
 import { h, keep, number, say } from "./dom.js";
+import { oneTabStop } from "./focus.js";
 import { curlEtcd, quorate } from "./shell.js";
 import { change, matches, menu, omitted, row, searchField, table } from "./table.js";
 
@@ -80,7 +81,7 @@ export function open(root, app) {
 
 /** The table of users or of roles. The API lists only names, so the items of each, its roles or permissions, are loaded when it is shown. */
 function listing({ things, columns, get, describe, draw: cell, actions }, search, page) {
-  const rows = h("tbody", {});
+  const rows = oneTabStop(h("tbody", {}));
   const note = h("p", { class: "soft", role: "status" });
   let names = null;
   let loaded = new Map();

@@ -37,6 +37,7 @@ const FILES: &[(&str, &str, &str)] = files![
     "api.js": "text/javascript",
     "dom.js": "text/javascript",
     "clock.js": "text/javascript",
+    "focus.js": "text/javascript",
     "shell.js": "text/javascript",
     "table.js": "text/javascript",
     "cluster.js": "text/javascript",
