@@ -13,15 +13,37 @@ function update(old, fresh) {
   old.append(...freshes.slice(olds.length));
 }
 
+const notice = document.createElement("p");
+notice.id = "stale";
+notice.setAttribute("role", "status");
+document.body.append(notice);
+
+// Screen readers read a text again whenever it is set.
+function tell(text) {
+  if (notice.textContent !== text) notice.textContent = text;
+}
+
+// Rows are matched by position, so a link is replaced when a service above it appears or disappears.
+function refocus(link) {
+  if (!link || link.isConnected) return;
+  const links = [...document.links];
+  (links.find(({ href }) => href === link.href) ?? links[0]).focus({ preventScroll: true });
+}
+
 setInterval(async () => {
+  if (document.hidden) return;
   // Do not take away what somebody has selected.
-  if (document.hidden || !getSelection().isCollapsed) return;
+  if (!getSelection().isCollapsed) return tell("Updates are paused while text is selected.");
   try {
     const answer = await fetch(location.href, { headers: { accept: "text/html" }, signal: AbortSignal.timeout(2000) });
     const page = new DOMParser().parseFromString(await answer.text(), "text/html");
+    const focused = document.activeElement.closest("a");
     update(document.querySelector("main"), page.querySelector("main"));
+    refocus(focused);
     document.body.classList.remove("lost");
+    tell("");
   } catch {
     document.body.classList.add("lost");
+    tell("The balancer is not responding, so this page is out of date. Retrying.");
   }
 }, 2000);

@@ -59,7 +59,7 @@ fn overview(out: &mut String, snapshot: &Snapshot, visited: &str) {
     if let Some(console) = console(snapshot, visited) {
         let _ = write!(
             out,
-            "<a href=\"{}\">See the cluster behind it</a> ",
+            "<a href=\"{}\">Cluster console</a> ",
             Text(&console)
         );
     }
@@ -177,7 +177,7 @@ fn one_service(out: &mut String, snapshot: &Snapshot, name: &str) {
     }
     out.push_str("</dl>\n");
     match service.instances.is_empty() {
-        true => out.push_str("<p class=\"notice\">It has no instances.</p>"),
+        true => out.push_str("<p class=\"notice\">This service has no instances.</p>"),
         false => tables::instances(out, "instance", &service.instances),
     }
     out.push_str("</section>\n<section><h2>Paths</h2>\n");
@@ -253,7 +253,7 @@ mod tests {
         ] {
             for part in parts
                 .into_iter()
-                .chain(["6/s", r"&lt;b&gt;\u202eweb", "&lt;script&gt;&amp;"])
+                .chain(["6/s · peak 6/s", r"&lt;b&gt;\u202eweb", "&lt;script&gt;&amp;"])
             {
                 assert!(page.contains(part), "{part}: {page}");
             }

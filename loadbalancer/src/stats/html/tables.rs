@@ -20,7 +20,7 @@ type Column<T> = (&'static str, fn(&T) -> u64);
 /// The counters of a pool.
 pub(super) const COUNTERS: [Column<PoolSnapshot>; 6] = [
     ("requests", |pool| pool.requests),
-    ("from the cache", |pool| pool.cached),
+    ("cache hits", |pool| pool.cached),
     ("retries", |pool| pool.retries),
     ("not delivered", |pool| pool.undelivered),
     ("outcome unknown", |pool| pool.broken),
@@ -204,7 +204,7 @@ pub(super) fn instances(out: &mut String, what: &str, instances: &[Instance<'_>]
         "#in flight",
         "#errors",
         "#retries",
-        "#ejected",
+        "#ejections",
         "last check",
     ];
     table(out, "backends", &headings, |out| {
@@ -243,7 +243,7 @@ fn instance(out: &mut String, instance: &Instance<'_>) {
     number(out, "in flight", instance.sum(|it| it.in_flight as u64));
     number(out, "errors", instance.sum(|it| it.errors));
     number(out, "retries", instance.sum(|it| it.retries));
-    number(out, "ejected", instance.sum(|it| it.ejections));
+    number(out, "ejections", instance.sum(|it| it.ejections));
     last_check(out, backend.last_check.as_ref(), None);
     out.push_str("</tr>\n");
 }

@@ -29,10 +29,11 @@ impl fmt::Display for Text<'_> {
     }
 }
 
-/// A chart of the last minute, newest on the right, followed by the value of the last second.
+/// A chart of the last minute, newest on the right, followed by the latest rate and the peak, which is its scale.
 pub(super) fn curve(out: &mut String, per_second: &[u32]) {
     let (width, height) = CURVE;
-    let top = per_second.iter().copied().max().unwrap_or(0).max(1);
+    let peak = per_second.iter().copied().max().unwrap_or(0);
+    let top = peak.max(1);
     let _ = write!(
         out,
         "<span class=\"rate\"><svg preserveAspectRatio=\"none\" width=\"{width}\" height=\"{height}\" viewBox=\"0 0 {width} {height}\" aria-hidden=\"true\">\
@@ -48,18 +49,19 @@ pub(super) fn curve(out: &mut String, per_second: &[u32]) {
     let last = per_second.last().copied().unwrap_or(0);
     let _ = write!(
         out,
-        "\"/></svg><small>{}/s</small></span>",
-        grouped(u64::from(last))
+        "\"/></svg><small>{}/s · peak {}/s</small></span>",
+        grouped(u64::from(last)),
+        grouped(u64::from(peak))
     );
 }
 
-/// A number with thin spaces between groups of three digits.
+/// A number with commas between groups of three digits, as in the console.
 pub(super) fn grouped(n: u64) -> String {
     let digits = n.to_string();
     let mut out = String::with_capacity(digits.len() + digits.len() / 3 * 3);
     for (i, digit) in digits.chars().enumerate() {
         if i > 0 && (digits.len() - i).is_multiple_of(3) {
-            out.push('\u{202f}');
+            out.push(',');
         }
         out.push(digit);
     }
@@ -92,7 +94,7 @@ mod tests {
     #[test]
     fn figures() {
         assert_eq!(grouped(0), "0");
-        assert_eq!(grouped(1_234_567), "1\u{202f}234\u{202f}567");
+        assert_eq!(grouped(1_234_567), "1,234,567");
         assert_eq!(grouped(123), "123");
         assert_eq!(
             ["now", "5 s", "2 min", "2 h", "3 d"],
