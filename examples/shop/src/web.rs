@@ -29,9 +29,10 @@ pub(crate) const UNREADABLE: &str =
     "the form or the address is not valid, and nothing has changed: go back and try again";
 
 const SVG: &str = "image/svg+xml";
-const FILES: [(&str, &str, &str); 12] = [
+const FILES: [(&str, &str, &str); 13] = [
     ("style.css", "text/css", include_str!("../assets/style.css")),
     ("live.js", "text/javascript", include_str!("../assets/live.js")),
+    ("order.js", "text/javascript", include_str!("../assets/order.js")),
     ("icon.svg", SVG, include_str!("../assets/icon.svg")),
     ("hanger.svg", SVG, include_str!("../assets/hanger.svg")),
     ("shirt.svg", SVG, include_str!("../assets/shirt.svg")),
