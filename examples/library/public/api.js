@@ -14,6 +14,9 @@ export class Problem extends Error {
 
 const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}.`;
 
+/** The time of the latest response by the server's clock, because the visitor's clock may be wrong. */
+export let serverTime = Date.now();
+
 /** Resolves to the JSON of the response. Throws a `Problem`. */
 export async function send(method, path, body) {
   const headers = { accept: "application/json", ...(body && { "content-type": "application/json" }) };
@@ -24,6 +27,7 @@ export async function send(method, path, body) {
   } catch {
     throw method === "GET" ? new Problem("The library cannot be reached.") : new Problem(UNKNOWN, { isUnknown: true });
   }
+  serverTime = Date.parse(response.headers.get("date")) || Date.now();
   if (response.ok) return value;
   if (method !== "GET" && (value.outcome === "unknown" || response.status === 504)) throw new Problem(UNKNOWN, { isUnknown: true });
   // Only the balancer adds an outcome. It answers when the service does not.

@@ -1,6 +1,6 @@
 // Draws the page from what is known. Titles and names are only ever set as text.
 
-import { names } from "./api.js";
+import { names, serverTime } from "./api.js";
 
 /** The most books that the service lists. */
 const LIST_MAX = 1000;
@@ -50,7 +50,7 @@ export const dueDate = (loan) => date.format(new Date(loan.due_at)).replaceAll("
 function due(loan) {
   if (loan.overdue) return `Overdue since ${dueDate(loan)}`;
   // Rounded, because a day on which the clocks change has 23 or 25 hours.
-  const days = Math.round((midnight(loan.due_at) - midnight(Date.now())) / DAY_MS);
+  const days = Math.round((midnight(loan.due_at) - midnight(serverTime)) / DAY_MS);
   return `Due ${relative.format(days, "day")}, ${dueDate(loan)}`;
 }
 
@@ -125,7 +125,7 @@ export function draw(state) {
   drawLoans(find("#overdue"), overdue.slice(0, OVERDUE_MAX), rest > 0 ? `and ${counted(rest, "more loan")}` : "", false);
   find("#overdue").hidden = !overdue.length;
   const problems = [...new Set(state.problems.values())].join(" ");
-  say(find("#problems"), problems && `${problems} What you see may be out of date; the page keeps trying.`);
+  say(find("#problems"), problems && `${problems} This page may be out of date. Retrying.`);
 }
 
 /** Says how an action ended, until the next one. `kind` is `good`, `warn` or `bad`. */
@@ -133,6 +133,9 @@ export function tell(text, kind) {
   const outcome = copyOf("#outcome");
   outcome.className = kind;
   outcome.firstChild.textContent = text;
-  outcome.lastChild.onclick = () => outcome.remove();
+  outcome.lastChild.onclick = () => {
+    outcome.remove();
+    find("#catalogue").focus({ preventScroll: true });
+  };
   find("#message").replaceChildren(outcome);
 }
