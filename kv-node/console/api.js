@@ -41,11 +41,11 @@ export class Refused extends Error {
 /** What some of etcd's errors mean for somebody who looks at the page. */
 const MEANINGS = {
   "etcdserver: no leader": "There is no leader now. Try again when one is elected.",
-  "etcdserver: request timed out": "The cluster did not answer in time. It may have no majority now.",
+  "etcdserver: request timed out": "The request timed out. The cluster may have lost quorum.",
 };
 
 /** Why a request failed, for people. */
-export const reason = (error) => (error instanceof Refused ? (MEANINGS[error.message] ?? error.message) : "The connection is lost.");
+export const reason = (error) => (error instanceof Refused ? (MEANINGS[error.message] ?? error.message) : "The connection was lost.");
 
 /** Whether the same request may succeed later, without a change by anybody. */
 export const isTemporary = (error) => !(error instanceof Refused) || error.status >= 500 || error.status === 429;

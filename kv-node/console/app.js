@@ -187,7 +187,7 @@ function setLock(isLocked) {
 /** Asks once before the first change. Resolves to whether changes are allowed. */
 async function unlock() {
   if (app.isUnlocked) return true;
-  const text = "This page can then change keys, members and users. You will still be asked to confirm each change.";
+  const text = "You can then edit keys, members and users. Each change still needs confirmation.";
   const isSure = await ask("Allow changes?", text, [], "Allow changes");
   if (isSure) setLock(false);
   return isSure !== null;
@@ -201,17 +201,17 @@ function frame() {
   document.body.classList.toggle("old", isOld);
   // The first page says more about this. On the others, requests wait for a leader for some seconds before they fail.
   find("leaderless").hidden = isOld || app.report?.leader !== null || page?.module === cluster;
-  say(find("leaderless"), `${app.report?.summary}. Until there is a leader, nothing can be changed, and this page may be empty or old.`);
+  say(find("leaderless"), `${app.report?.summary}. Until there is a leader, nothing can be changed, and this page may be empty or out of date.`);
   const banner = find("banner");
   banner.hidden = !isOld && !(app.problem && !app.report);
   if (banner.hidden) return;
-  const since = app.at ? ` What you see is from ${timeOfDay(app.report.at_unix_ms)}.` : "";
+  const since = app.at ? ` Last updated at ${timeOfDay(app.report.at_unix_ms)}.` : "";
   if (!banner.firstChild) banner.append(h("span", {}), h("span", { class: "others" }));
   const [text, others] = banner.children;
-  const next = enter.hidden ? " Trying again." : "";
-  say(text, `${app.problem ?? "The node does not respond."}${next}${since} `);
+  const next = enter.hidden ? " Retrying." : "";
+  say(text, `${app.problem ?? "The node is not responding."}${next}${since} `);
   const nodes = (app.report?.members ?? []).filter(({ client_urls: [url] }) => url && !url.startsWith(location.origin));
-  const link = (member) => h("a", { href: `${member.client_urls[0]}/console/` }, `Console of ${member.name}`);
+  const link = (member) => h("a", { href: `${member.client_urls[0]}/console/` }, `Open on ${member.name}`);
   keep(others, nodes, (member) => member.id, link, () => {});
 }
 
@@ -272,7 +272,7 @@ async function attempt(change) {
     return true;
   } catch (error) {
     const text = reason(error);
-    const hint = "The change may have been made nevertheless. Check before you try again.";
+    const hint = "The change may still have been applied. Check before you try again.";
     await ask(isUnknown(error) ? "The outcome is unknown" : "The change failed", isUnknown(error) ? [text, hint] : text, [], "Close");
     return false;
   }

@@ -2,7 +2,7 @@
 
 import { ago, bytes, clockTime, h, number, put, say, sentence, setCommand, command, span } from "./dom.js";
 
-const COLUMNS = ["Timeline", "Can be restored", "Revisions", "Full backups", "Size"];
+const COLUMNS = ["Timeline", "Restore window", "Revisions", "Full backups", "Size"];
 
 /**
  * The card for the archive.
@@ -41,11 +41,11 @@ export function archiveCard() {
 /** @returns {[string, string]} the style and the text */
 function stateOfArchive(archive) {
   if (!archive) return ["soft", "This cluster has no archive. With --archive, it can be restored to any second."];
-  if (archive.is_refused) return ["bad", `Nothing is uploaded. ${sentence(archive.error)}`];
+  if (archive.is_refused) return ["bad", `Uploads have stopped. ${sentence(archive.error)}`];
   if (archive.error) return ["warn", `${span(archive.lag_ms)} behind. ${sentence(archive.error)}`];
-  if (archive.loss) return ["warn", `A new full backup is on its way, because ${archive.loss}.`];
+  if (archive.loss) return ["warn", `A new full backup is in progress, because ${archive.loss}.`];
   if (archive.revision === null) return ["warn", "The leader has not reached the archive yet."];
-  if (archive.backup_unix_ms === null) return ["warn", "The newest revisions can be restored once a full backup has arrived."];
+  if (archive.backup_unix_ms === null) return ["warn", "The newest revisions can be restored once a full backup has been uploaded."];
   const lag = archive.lag_ms < 1000 ? "" : `, ${span(archive.lag_ms)} behind`;
   return [archive.lag_ms < 10_000 ? "good" : "warn", `Can be restored up to revision ${number(archive.revision)}${lag}.`];
 }
@@ -55,7 +55,7 @@ function timelineRow(timeline, all, isOwn) {
     isOwn && "this cluster",
     timeline.is_default && all.length > 1 && "the default",
     timeline.is_replaced && "replaced by force",
-    timeline.rivals.length > 0 && `went on beside ${timeline.rivals.join(" and ")}`,
+    timeline.rivals.length > 0 && `diverged from ${timeline.rivals.join(" and ")}`,
   ];
   const lines = (text) => timeline.ranges.map((range) => h("div", {}, text(range)));
   const cells = [
@@ -105,14 +105,14 @@ export function standbyCard() {
 
 /** @returns {[string, string]} the style and the text */
 function stateOfStandby(standby) {
-  if (!standby) return ["soft", "This cluster follows no other. A standby of it shows its lag in its own console."];
+  if (!standby) return ["soft", "This cluster is not a standby. If it has one, the standby's console shows the replication lag."];
   const at = `revision ${number(standby.revision)}`;
   const lag = standby.lag_ms < 1000 ? "up to date" : `${span(standby.lag_ms)} behind`;
   const download = standby.download ? `: ${bytes(standby.download.bytes)} so far` : "";
   const states = {
-    seeding: ["warn", `This standby copies a full backup${download}.`],
+    seeding: ["warn", `This standby is copying a full backup${download}.`],
     following: [standby.lag_ms < 10_000 ? "good" : "warn", `This standby is ${lag}, at ${at}.`],
-    promoting: ["warn", `This standby is taking over, at ${at}${download}.`],
+    promoting: ["warn", `This standby is being promoted, at ${at}${download}.`],
     primary: ["good", "This cluster is the primary."],
     fenced: ["warn", `This cluster has handed over at ${at}, and rejects writes.`],
     diverged: ["bad", `This cluster was replaced by force, and has stopped at ${at}.`],

@@ -40,9 +40,9 @@ export function open(root, app) {
         length += parts.at(-1).length;
         missing = Number(remaining_bytes);
         if (length + missing > BYTES_MAX) throw new Refused(0, { message: "This backup is too large for a browser. Use the command beside the button." });
-        say(state, `${bytes(length)} so far, ${bytes(missing)} to go`);
+        say(state, `${bytes(length)} downloaded, ${bytes(missing)} remaining`);
       }
-      if (missing) throw new Refused(0, { message: "The node ended the backup too early. Nothing was saved; please try again." });
+      if (missing) throw new Refused(0, { message: "The download was interrupted. Nothing was saved; please try again." });
       const url = URL.createObjectURL(new Blob(parts));
       h("a", { href: url, download: `quorate-${new Date(clusterTime()).toISOString().slice(0, 19).replaceAll(":", "")}.db` }).click();
       setTimeout(() => URL.revokeObjectURL(url), 60_000);

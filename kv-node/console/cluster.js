@@ -40,17 +40,17 @@ export function open(root, app) {
     h("header", { class: "state" }, parts.summary, parts.detail, parts.standby, parts.archive, parts.learners, h("p", { class: "soft" }, "New to this? ", h("a", { href: "raft.html" }, "How Raft works here"))),
     parts.problems,
     parts.alarms,
-    h("div", { class: "overview" }, h("section", { class: "card" }, parts.picture, h("p", { class: "soft" }, "The times show how long a heartbeat takes from the leader to a follower and back.")), h("section", { class: "card" }, parts.charts)),
+    h("div", { class: "overview" }, h("section", { class: "card" }, parts.picture, h("p", { class: "soft" }, "Times are heartbeat round trips from the leader.")), h("section", { class: "card" }, parts.charts)),
     parts.members,
     h(
       "div",
       { class: "columns" },
-      h("section", { class: "card" }, h("h2", {}, "What happened"), parts.timeline),
+      h("section", { class: "card" }, h("h2", {}, "Events"), parts.timeline),
       h(
         "div",
         {},
-        h("section", { class: "card" }, h("h2", {}, "Follow one write"), way),
-        h("section", { class: "card" }, h("h2", {}, "Busiest keys"), parts.busiest),
+        h("section", { class: "card" }, h("h2", {}, "Trace a write"), way),
+        h("section", { class: "card" }, h("h2", {}, "Hot keys"), parts.busiest),
       ),
     ),
     // Last, because its height changes, and would move buttons away from under the pointer.
@@ -77,7 +77,7 @@ export function open(root, app) {
       );
       load.update(app);
       ranking(parts.busiest, report.busiest.map(({ prefix, writes_per_s }) => ({ name: prefix, weight: writes_per_s, figure: `${number(writes_per_s)} writes/s` })), keyLink);
-      const hidden = report.hides_busiest && "Only users with the role root can see them.";
+      const hidden = report.hides_busiest && "Requires the root role.";
       put(parts.busiest, "data-empty", hidden || (report.leader === null ? "Unknown without a leader." : "No writes at the moment."));
     },
   };
@@ -99,17 +99,17 @@ const lag = (ms) => (ms < 1000 ? "up to date" : `${span(ms)} behind`);
 
 function aboutArchive(archive) {
   if (!archive) return "";
-  if (archive.is_refused) return "Archive: nothing is uploaded";
-  if (archive.revision === null) return "Archive: has nothing from this leader yet";
-  return archive.backup_unix_ms === null ? "Archive: waits for a full backup" : `Archive: ${lag(archive.lag_ms)}, at revision ${number(archive.revision)}`;
+  if (archive.is_refused) return "Archive: uploads stopped";
+  if (archive.revision === null) return "Archive: no uploads from this leader yet";
+  return archive.backup_unix_ms === null ? "Archive: waiting for a full backup" : `Archive: ${lag(archive.lag_ms)}, at revision ${number(archive.revision)}`;
 }
 
 function aboutStandby(standby) {
   if (!standby) return "";
   const words = {
-    seeding: "Standby: copies a full backup",
-    following: `Standby, which rejects writes: ${lag(standby.lag_ms)}, at revision ${number(standby.revision)}`,
-    promoting: "Standby: takes over",
+    seeding: "Standby: copying a full backup",
+    following: `Standby (read-only): ${lag(standby.lag_ms)}, at revision ${number(standby.revision)}`,
+    promoting: "Standby: promotion in progress",
     primary: standby.of && "Primary: becomes the standby again if the other cluster takes over",
   };
   // The other states are listed as problems.
@@ -120,10 +120,10 @@ function aboutStandby(standby) {
 function aboutLearners({ lesson: { demo } }, { members, voters }) {
   const names = members.filter((member) => member.role === "learner" && member.health === "healthy").map((member) => member.name);
   if (!names.length) return "";
-  if (names.length > 1) return `${new Intl.ListFormat("en-GB").format(names)} are learners: they have all data but no vote, so they do not change what can be lost.`;
+  if (names.length > 1) return `${new Intl.ListFormat("en-GB").format(names)} are learners: they replicate data but do not vote, so they add no fault tolerance.`;
   // Autopilot keeps the number of voters odd.
   const next = demo && voters === 3 && demo.nodes.length < demo.nodes_max ? " Add another node, and both become voters." : "";
-  return `${names[0]} is a learner: it has all data but no vote, so it does not change what can be lost.${next}`;
+  return `${names[0]} is a learner: it replicates data but does not vote, so it adds no fault tolerance.${next}`;
 }
 
 /** In a demo, buttons undo what the visitor has done to the nodes. Commands, which could remove them, would mislead. */
@@ -156,7 +156,7 @@ function problems(list, found) {
 
 async function disarm(app) {
   if (!(await app.unlock())) return;
-  const explained = "The cluster then accepts changes again. An alarm about space ends automatically; disarm any other only once its cause is gone.";
+  const explained = "The cluster will accept writes again. Space alarms clear automatically. Disarm other alarms only after fixing their cause.";
   if (!(await app.ask("Disarm all alarms?", [explained, command(DISARM)], [], "Disarm"))) return;
   await app.attempt(async () => {
     const { alarms = [] } = await etcd("maintenance/alarm", { action: "GET" });
@@ -168,14 +168,14 @@ async function disarm(app) {
 
 /** Each with its name, a longer explanation, and its value. */
 const FIGURES = [
-  ["behind leader", "Entries of the leader's log that this node does not have yet", (member) => (member.role === "leader" ? null : member.lag === null ? "–" : `${number(member.lag)} ${member.lag === 1 ? "entry" : "entries"}`)],
+  ["replication lag", "Entries of the leader's log that this node does not have yet", (member) => (member.role === "leader" ? null : member.lag === null ? "–" : `${number(member.lag)} ${member.lag === 1 ? "entry" : "entries"}`)],
   ["client writes", "Writes that clients sent to this node in the last second. Every node stores all writes, whichever node got them", (member) => member.load && `${number(member.load.writes_per_s)}/s`],
   ["client reads", "Reads that clients sent to this node in the last second", (member) => member.load && `${number(member.load.reads_per_s)}/s`],
-  ["keys stored", "Keys in this node's copy of the data", ({ node }) => number(node.keys)],
-  ["data on disk", "Size of all keys and their history on disk", ({ node }) => bytes(node.db_bytes)],
-  ["log on disk", "Size of the log on disk, with space that is reserved for further entries", ({ node }) => bytes(node.log_bytes)],
-  ["free on disk", "Free space on the disk with this node's data", ({ node }) => node.free_bytes && bytes(node.free_bytes)],
-  ["memory used", "Memory that the process of this node uses", ({ node }) => node.memory_bytes && bytes(node.memory_bytes)],
+  ["keys", "Keys in this node's copy of the data", ({ node }) => number(node.keys)],
+  ["data size", "Size of all keys and their history on disk", ({ node }) => bytes(node.db_bytes)],
+  ["log size", "Size of the log on disk, including preallocated space", ({ node }) => bytes(node.log_bytes)],
+  ["disk free", "Free space on the disk with this node's data", ({ node }) => node.free_bytes && bytes(node.free_bytes)],
+  ["memory", "Memory used by the node's process", ({ node }) => node.memory_bytes && bytes(node.memory_bytes)],
 ];
 
 function card({ id }) {
@@ -185,7 +185,7 @@ function card({ id }) {
     h("header", {}, h("h2", {}), h("span", { class: "badge" }), h("span", { class: "soft" })),
     h("p", { class: "notes" }),
     h("div", { class: "strip", role: "img" }, h("div", { class: "older", title: "Earlier terms" }), h("div", { class: "terms" }), h("div", { class: "marks" })),
-    h("p", { class: "indexes soft", title: "Committed: a majority has the entry on disk. Applied: it is part of this node's data. In a snapshot: these data are on disk, so the entry may be dropped" }),
+    h("p", { class: "indexes soft", title: "Committed: a majority has the entry on disk. Applied: it is part of this node's data. Snapshot: the data is on disk, so the entry can be purged" }),
     h("dl", {}, FIGURES.map(([name, title]) => h("div", { title }, h("dt", {}, name), h("dd", {})))),
     h("div", { class: "faults" }),
   );
@@ -227,7 +227,7 @@ function remarks(member, report, age, fault) {
     notes.push(member.id === report.reported_by ? `The leader has not heard from it${since}.` : `Unreachable${since}.`);
   }
   if (member.health === "stalled") notes.push("It responds, but stores no new entries.");
-  if (member.node && age > OLD_MS) notes.push(`Figures from ${ago(age)}.`);
+  if (member.node && age > OLD_MS) notes.push(`Last updated ${ago(age)}.`);
   if (member.next && !member.next.startsWith("stays")) notes.push(`It ${member.next}.`);
   if (member.voted_for_leader !== null && member.role !== "leader") {
     const leader = nameOf(report, report.leader);
@@ -262,8 +262,8 @@ function log(strip, indexes, member, report) {
     element.style.left = place(log[mark]);
     put(element, "title", `${MARKS[mark]} up to entry ${number(log[mark])}`);
   });
-  const snapshot = log.snapshot ? `in a snapshot up to ${number(log.snapshot)}` : "no snapshot yet";
-  const text = `Log: entries ${number(log.first)} to ${number(log.last)} · committed up to ${number(log.committed)} · applied up to ${number(log.applied)} · ${snapshot}`;
+  const snapshot = log.snapshot ? `snapshot ${number(log.snapshot)}` : "no snapshot yet";
+  const text = `Log: entries ${number(log.first)} to ${number(log.last)} · committed ${number(log.committed)} · applied ${number(log.applied)} · ${snapshot}`;
   say(indexes, text);
   put(strip, "aria-label", text);
 }
@@ -303,9 +303,9 @@ const size = (one) => ({ name: one.prefix, weight: one.bytes, figure: `${keyCoun
 const IDLE = "No requests at the moment.";
 /** Each with its title, its field, how to read an entry and show its name, and the text for an empty list. */
 const USAGE = [
-  ["Busiest users", "users", rate, plain("anonymous"), IDLE],
-  ["Busiest addresses", "addresses", rate, plain("unknown"), IDLE],
-  ["Busiest prefixes", "prefixes", rate, keyLink, IDLE],
+  ["Top users", "users", rate, plain("anonymous"), IDLE],
+  ["Top addresses", "addresses", rate, plain("unknown"), IDLE],
+  ["Top prefixes", "prefixes", rate, keyLink, IDLE],
   ["Largest prefixes", "largest", size, keyLink, "There are no keys yet."],
 ];
 
@@ -313,7 +313,7 @@ const USAGE = [
 function usage() {
   const lists = USAGE.map(([title, , , , none]) => h("ul", { class: "busiest", "aria-label": title, "data-empty": none }));
   const columns = USAGE.map(([title], at) => h("div", {}, h("h3", {}, title), lists[at]));
-  const element = h("section", { class: "card usage", hidden: true }, h("h2", {}, "Who loads the store?"), h("div", {}, columns));
+  const element = h("section", { class: "card usage", hidden: true }, h("h2", {}, "Top clients"), h("div", {}, columns));
   let isKnown = false;
   let due = 0;
 

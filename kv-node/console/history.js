@@ -92,7 +92,7 @@ function deletions(range, signal) {
   return search;
 }
 
-const oldestKept = (compacted) => (compacted ? `Revisions before ${number(compacted)} have been compacted.` : "There is nothing older.");
+const oldestKept = (compacted) => (compacted ? `Revisions before ${number(compacted)} have been compacted.` : "No earlier revisions.");
 
 /** How far back a search has gone. */
 function reached({ from, compacted, isOver }) {
@@ -326,5 +326,5 @@ export function bin(range, folder, { choose, review, restore }, signal) {
 
   const { press, elements } = loader("Search further back", load);
   press();
-  return h("section", { class: "bin" }, header, h("p", { class: "soft" }, "The history of a key or a folder shows who deleted it. Some may exist again."), list, elements);
+  return h("section", { class: "bin" }, header, h("p", { class: "soft" }, "The history of a key or a folder shows who deleted it. Some of these keys may have been recreated."), list, elements);
 }

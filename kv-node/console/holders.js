@@ -37,10 +37,10 @@ export function open(root, app) {
   const leases = oneTabStop(h("tbody", {}));
   const count = h("span", { class: "soft" }, "loading …");
   const [moreQueues, moreLeases] = [h("p", { class: "soft" }), h("p", { class: "soft", role: "status" })];
-  const filter = searchField("Search locks by name, and leases by ID", () => wake());
+  const filter = searchField("Search by lock name or lease ID", () => wake());
   const partial = h("p", { class: "soft" });
   const problem = h("p", { class: "bad", role: "status", hidden: true });
-  const none = h("div", { class: "card", hidden: true }, empty("Nobody holds a lock", ["To try it: ", command("quorate lock backup sleep 60")]));
+  const none = h("div", { class: "card", hidden: true }, empty("No locks are held", ["To try it: ", command("quorate lock backup sleep 60")]));
   const content = h(
     "div",
     { class: "stack" },
@@ -51,7 +51,7 @@ export function open(root, app) {
   );
   root.append(
     h("header", { class: "state" }, h("h1", {}, "Leases, locks and elections")),
-    h("p", { class: "soft" }, "Programs use locks and elections to agree which of them does a job. These elections have nothing to do with the leader of the cluster. The first in the queue holds the lock or leads. A lease deletes its keys when its program stops renewing it, so a program that has crashed cannot keep a lock."),
+    h("p", { class: "soft" }, "Clients coordinate through locks and elections, which are separate from the cluster's own leader election. The first client in a queue is the holder. When a lease expires, its keys are deleted, so a crashed client cannot keep a lock."),
     h("div", { class: "toolbar" }, filter),
     partial,
     problem,
@@ -107,14 +107,14 @@ export function open(root, app) {
     note(await Promise.all(unsearched.slice(0, LEASES_MAX).map(details)));
     unsearched = unsearched.slice(LEASES_MAX);
     isSearched ||= !unsearched.length;
-    say(partial, isSearched ? "" : `Searching for more locks and elections: ${number(unsearched.length)} leases to go.`);
+    say(partial, isSearched ? "" : `Searching for more locks and elections: ${number(unsearched.length)} leases remaining.`);
   }
 
   function create({ ID }) {
     const id = leaseId(ID);
     const revoke = async () => {
       if (!(await app.unlock())) return;
-      const text = ["This deletes its keys at once.", command(`quorate lease revoke ${id}`)];
+      const text = ["All keys attached to the lease are deleted immediately.", command(`quorate lease revoke ${id}`)];
       if (await app.ask(`Revoke lease ${id}?`, text, [], "Revoke")) await app.attempt(() => etcd("lease/revoke", { ID }));
     };
     const button = h("button", { type: "button", class: "quiet danger", "aria-label": `Revoke lease ${id}`, onclick: revoke }, "Revoke");

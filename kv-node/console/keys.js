@@ -34,7 +34,7 @@ export function open(root, app, prefix) {
   const crumbs = h("nav", { class: "crumbs", "aria-label": "Folder" });
   const more = h("button", { class: "quiet", type: "button", hidden: true, onclick: () => load(true) }, "Load more");
   const deleted = h("div", {});
-  const search = h("input", { type: "search", placeholder: "Keys that begin with …", "aria-label": "Search by prefix", oninput: later });
+  const search = h("input", { type: "search", placeholder: "Search by prefix", "aria-label": "Search by prefix", oninput: later });
   const live = h("label", { class: "switch" }, h("input", { type: "checkbox", onchange: follow }), "Live");
   const detail = h("section", { class: "card detail", "aria-label": "Details" }, empty("No key selected", "Choose one to see its value and its history."));
   const changes = h("ol", { class: "changes", "aria-label": "Live changes", tabIndex: 0, hidden: true });
@@ -88,7 +88,7 @@ export function open(root, app, prefix) {
       // All parts show the same revision, which has been compacted since.
       if (isNext && error.status === 410) return load(false, rows.length + PAGE);
       isIncomplete = isTemporary(error);
-      const hint = error.status === 403 ? ". Search for a prefix that you may read." : "";
+      const hint = error.status === 403 ? ". Search for a prefix that you have permission to read." : "";
       list.replaceChildren(h("li", { class: "bad" }, reason(error) + hint));
       return;
     }
@@ -220,7 +220,7 @@ export function open(root, app, prefix) {
     let typed = { key: folder, value: "" };
     for (let isWritten = false; !isWritten; ) {
       const fields = [["key", "Key", { required: true, value: typed.key }], ["value", "Value", { rows: 6, value: typed.value }]];
-      typed = await app.ask("New key", "It is only written if it does not exist yet.", fields, "Write");
+      typed = await app.ask("New key", "An existing key will not be overwritten.", fields, "Write");
       if (!typed) return;
       const key = utf8.encode(typed.key);
       const write = () => request("PUT", pathOf(key), { body: typed.value.replaceAll("\r\n", "\n"), headers: { "if-none-match": "*" } });
@@ -311,7 +311,7 @@ async function details(root, key, app, changed) {
   } catch (error) {
     if (signal.aborted) return;
     const isGone = error.status === 404;
-    root.replaceChildren(h("h2", {}, name), empty(isGone ? "Deleted" : "Not readable", isGone ? "This key does not exist any more." : reason(error)));
+    root.replaceChildren(h("h2", {}, name), empty(isGone ? "Deleted" : "Cannot read this key", isGone ? "This key no longer exists." : reason(error)));
     if (isGone) root.append(history(key, goBack, signal));
     if (isTemporary(error)) again(AGAIN_MS);
     return;
@@ -335,10 +335,10 @@ async function details(root, key, app, changed) {
     if (old.includes("\r") || encode(old) !== encodeBytes(current.value)) {
       // Like this page, the command keeps the lease.
       const line = quorate("put", [key], current.lease && "--ignore-lease") ?? curl(pathOf(key), "-X PUT --data-binary @-");
-      return app.ask("This value cannot be edited here", ["It is not plain text. From a file:", command(`${line} < FILE`)], [], "Close");
+      return app.ask("This value cannot be edited here", ["The value is not plain text. To replace it with the contents of a file, run:", command(`${line} < FILE`)], [], "Close");
     }
     let seen = current;
-    const explained = () => (seen.revision ? `It is only written if the key is still at revision ${number(seen.revision)}.` : "The key has been deleted. It is only written if it still does not exist.");
+    const explained = () => (seen.revision ? `The write succeeds only if the key is still at revision ${number(seen.revision)}.` : "The key has been deleted. Writing will create it again, unless another client does so first.");
     let meanwhile = [];
     // After a failure, the text is still there.
     for (let typed = old; ; ) {
@@ -350,7 +350,7 @@ async function details(root, key, app, changed) {
       seen = await latest(key).catch(() => seen);
       // The outcome was unknown, and this is what was written.
       if (seen.revision > current.revision && text(seen.value) === wanted) break;
-      if (seen.revision !== current.revision) meanwhile = ["In the meantime, somebody else has changed it:", difference(old, text(seen.value))];
+      if (seen.revision !== current.revision) meanwhile = ["Another client has changed the value:", difference(old, text(seen.value))];
     }
     await details(root, key, app, changed);
   }
@@ -358,7 +358,7 @@ async function details(root, key, app, changed) {
   async function erase() {
     if (!(await app.unlock())) return;
     const line = quorate("del", [key]) ?? curlEtcd("kv/deleterange", { key: encodeBytes(key) });
-    const explained = ["It is only deleted if it is still at the revision that you see.", command(line)];
+    const explained = ["The key is deleted only if it has not changed since you opened it.", command(line)];
     if (!(await app.ask(`Delete ${name}?`, explained, [], "Delete"))) return;
     const remove = () => request("DELETE", pathOf(key), { headers: { "if-match": `"${current.revision}"` } });
     if (await app.attempt(() => remove().catch((error) => Promise.reject(error.status === 412 ? conflict() : error)))) changed();
@@ -366,7 +366,7 @@ async function details(root, key, app, changed) {
   }
 }
 
-const conflict = () => new Refused(412, { message: "Somebody else has changed this key in the meantime. Nothing was changed." });
+const conflict = () => new Refused(412, { message: "Another client has modified this key. Your change was not applied." });
 
 /** Writes a key that is still at the known revision, or still does not exist. It keeps its lease. */
 async function replace(key, { revision }, value) {
@@ -389,7 +389,7 @@ async function countDown(element, id, isOver, ended) {
       const { TTL, grantedTTL } = await etcd("lease/timetolive", { ID: id });
       const left = Number(TTL ?? 0);
       if (left < 0) {
-        say(element, " · its lease has ended");
+        say(element, " · lease expired");
         ended();
         break;
       }

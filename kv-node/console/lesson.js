@@ -16,7 +16,7 @@ const NODES_MIN = 3;
 /** If the demo has never responded after this many attempts, there is none. */
 const FAILURES_MAX = 5;
 
-const KILL = ["Kill", "kill", "End its process at once, as a crash would"];
+const KILL = ["Kill", "kill", "Kill the process to simulate a crash"];
 /** What can be done with a node in each state: `[title, action, explanation]`. */
 const ACTIONS = {
   running: [
@@ -26,7 +26,7 @@ const ACTIONS = {
     ["Slow disk", "slow-disk", "Make every write to its disk take 200 ms"],
   ],
   down: [["Start", "start", "Start it again with its data"]],
-  paused: [["Continue", "continue", "Let its process run again"]],
+  paused: [["Continue", "continue", "Resume the process"]],
   "cut off": [["Reconnect", "reconnect", "Connect it to the other nodes again"], KILL],
   "slow disk": [["Stop slowing the disk", "fast-disk", "Let its disk work normally again"], KILL],
 };
@@ -156,16 +156,16 @@ function current(reads) {
 const STEPS = [
   {
     title: "A cluster agrees on everything",
-    todo: "Each node below has a copy of all data. One of them leads: it puts every write into a log, and the others copy it. A small program writes and reads all the time, and checks every answer.",
+    todo: "Each node below has a copy of all data. The leader appends every write to a log, and the followers replicate it. A test client reads and writes continuously, and checks every response.",
     asksForName: true,
   },
   {
     title: "Kill the leader, and watch",
-    todo: "This button ends the process of the leader at once, as a crash would. The card of each node, below the charts, has the same button.",
+    todo: "This button kills the leader's process to simulate a crash. Each node's card, below the charts, has the same button.",
     offers: (app) => stopLeader("kill", app),
     isDone: hasNewLeader,
     explanation: (app) =>
-      `The others noticed that it was gone, and held an election. ${leader(app).name} got the votes of a majority and leads now. Every election begins a new term: this is term ${number(app.report.term)}. The strip on each card is the node's log, where the next term has another colour.`,
+      `The others noticed that it was gone, and held an election. ${leader(app).name} got the votes of a majority and is the new leader. Every election begins a new term: this is term ${number(app.report.term)}. The strip on each card is the node's log, with a different colour for each term.`,
   },
   {
     title: "Bring it back",
@@ -181,18 +181,18 @@ const STEPS = [
     offersAfter: mend,
     isDone: (app) => app.report.leader === null && !hasMajority(app),
     explanation: () =>
-      "Without a majority, also called a quorum, nobody can lead, and nothing can be written. That is on purpose: if two halves carried on separately, they would contradict each other. As soon as a majority runs again, the cluster continues where it stopped.",
+      "Without a majority, also called a quorum, no leader can be elected, and nothing can be written. That is on purpose: if two halves carried on separately, they would contradict each other. As soon as a majority runs again, the cluster continues where it stopped.",
   },
   {
     title: "Cut the leader off",
     todo: "This step needs all nodes, so start any that are down. Then press Cut off on the leader.",
     offers: (app, begin) => (!begin.wasWhole ? mend(app) : hasNewLeader(app, begin) ? [COMPARE] : stopLeader("cut-off", app)),
     offersAfter: mend,
-    next: (app, begin) => begin.wasWhole && hasNewLeader(app, begin) && `${leader(app).name} leads now. Press Compare reads: it writes the time, and then reads it from every node.`,
+    next: (app, begin) => begin.wasWhole && hasNewLeader(app, begin) && `${leader(app).name} is the new leader. Press Compare reads: it writes the time, and then reads it from every node.`,
     isDone: (app, begin) => begin.wasWhole && hasNewLeader(app, begin) && isOutdated(app.lesson.reads),
     explainsReads: true,
     explanation: () =>
-      "The old leader still runs, but it does not know the new time. A linearizable read must never return an old value. So the node first has to ask a majority, which it cannot reach, and does not answer. A serializable read skips that question, and got an old time. Now press Reconnect, and the node catches up.",
+      "The old leader still runs, but it does not know the new time. A linearizable read must never return an old value. So the node first has to ask a majority, which it cannot reach, and does not answer. A serializable read skips that check, so it returned a stale value. Now press Reconnect, and the node catches up.",
   },
 ];
 
@@ -218,13 +218,13 @@ function panel(lesson, app) {
   const dots = h("ol", { class: "dots", "aria-hidden": "true" }, STEPS.map(() => h("li", {})));
   const add = h("button", { type: "button", class: "quiet", onclick: once(addNode) }, "Add a node");
   const comparison = () => h("button", { type: "button", class: "quiet", onclick: compareReads }, "Compare reads");
-  const about = h("p", { class: "soft" }, "To compare reads, the demo writes the time, and then reads it on every node: one that is cut off may return an old time.");
+  const about = h("p", { class: "soft" }, "To compare reads, the demo writes the time, and then reads it on every node: one that is cut off may return a stale value.");
   const pause = h("p", { class: "soft" });
   const joining = h("p", { class: "soft", role: "status" });
   const trouble = h("p", { class: "bad", role: "alert" });
   const reads = h("div", { class: "scroll", role: "status" });
   // Visitors who press a button further down see there that the tour goes on. The page itself does not move.
-  const back = h("button", { type: "button", class: "back", hidden: true, onclick: () => root.focus() }, "The tour goes on ↑");
+  const back = h("button", { type: "button", class: "back", hidden: true, onclick: () => root.focus() }, "Back to the tour ↑");
   const root = h("section", { class: "card lesson", tabIndex: -1 }, h("div", {}, dots, title, text, naming, form, offered, h("div", { class: "buttons" }, next, again), h("p", {}, lookUp)), h("div", {}, verdict, violation, pause, h("div", { class: "buttons" }, add, comparison()), joining, about, trouble, reads), back);
   // It outlives this page, so that the tour goes on after a look at another one, or after a reload.
   let tour = JSON.parse(sessionStorage.getItem("tour")) ?? { step: 0, begin: {}, done: false };
@@ -308,7 +308,7 @@ function panel(lesson, app) {
     }
     if (!step) {
       offer([]);
-      say(title, "That is all there is to it");
+      say(title, "Tour complete");
       say(text, "Elections, replication, a majority for every write and every linearizable read: this is Raft. Break whatever you like, and keep an eye on the checker's result at the top.");
       return;
     }
@@ -335,13 +335,13 @@ function panel(lesson, app) {
     const isLeaderless = app.report?.leader === null && performance.now() - app.ledAt > STALLED_MS;
     const isStalled = isLeaderless || performance.now() - lesson.workedAt > STALLED_MS;
     put(verdict, "class", `verdict ${demo?.violation ? "bad" : isStalled || demo?.undecided ? "warn" : "good"}`);
-    say(verdict, demo ? judged(demo, isStalled && cause(app)) : "The demo does not respond.");
+    say(verdict, demo ? judged(demo, isStalled && cause(app)) : "The demo is not responding.");
     say(violation, demo?.violation ? `A guarantee was violated. ${demo.violation}` : "");
     pause.hidden = !demo || !lesson.pause;
     say(pause, pause.hidden ? "" : paused(lesson.pause));
     const absent = demo?.nodes.find(({ name }) => app.report?.members.every((member) => member.name !== name));
     joining.hidden = !absent;
-    say(joining, absent ? `${absent.name} is starting, and has not joined yet. If that takes long, the terminal of the demo says why.` : "");
+    say(joining, absent ? `${absent.name} is starting, and has not joined yet. If that takes long, check the demo's terminal output.` : "");
     keepFocus(text, () => (add.hidden = !demo || demo.nodes.length >= demo.nodes_max));
     draw();
   };
@@ -368,7 +368,7 @@ function table(reads) {
       h("thead", {}, h("tr", {}, ["Node", "Linearizable read", "Serializable read"].map((title) => h("th", {}, title)))),
       h("tbody", {}, reads.map((node) => h("tr", {}, h("td", {}, node.node), answer(node.linearizable), answer(node.serializable)))),
     ),
-    known === null && h("p", {}, "No linearizable read was answered, so nobody can say whether the serializable ones are current."),
+    known === null && h("p", {}, "No linearizable read was answered, so it is unknown whether the serializable ones are current."),
   );
 }
 
@@ -379,15 +379,15 @@ function paused({ ms, ended_at_unix_ms }) {
 }
 
 /** Why the checker cannot write, as the end of a sentence. */
-const cause = ({ report }) => (report?.leader === null ? ": it needs a majority of the nodes." : isLoggedIn() ? ": it has no user, and authentication is enabled." : ".");
+const cause = ({ report }) => (report?.leader === null ? ": it needs a majority of the nodes." : isLoggedIn() ? ": it has no credentials, and authentication is enabled." : ".");
 
-/** `41,207 operations, 3 faults caused by you: nothing lost and no wrong answer so far` */
+/** `41,207 operations, 3 faults injected: no lost writes or incorrect reads so far` */
 function judged(demo, stalled) {
-  const faults = `${number(demo.faults)} ${demo.faults === 1 ? "fault" : "faults"} caused by you`;
+  const faults = `${number(demo.faults)} ${demo.faults === 1 ? "fault" : "faults"} injected`;
   const count = `${number(demo.operations)} operations, ${faults}`;
   if (demo.violation) return `${count}: a guarantee was violated. ${demo.violation}`;
   if (stalled) return `${count}. At the moment, the checker cannot write${stalled}`;
-  const doubt = demo.undecided ? `. The checker could not decide about ${number(demo.undecided)} operations.` : "";
-  if (demo.checked) return `${count}: nothing lost and no wrong answer so far${doubt}`;
+  const doubt = demo.undecided ? `. The checker could not verify ${number(demo.undecided)} operations.` : "";
+  if (demo.checked) return `${count}: no lost writes or incorrect reads so far${doubt}`;
   return doubt ? `${count}${doubt}` : `${count}: the first check follows in a few seconds`;
 }

@@ -57,7 +57,7 @@ export function open(root, app) {
     h("header", { class: "state" }, h("h1", {}, "Members"), text),
     h("div", { class: "toolbar" }, search, h("button", { type: "button", onclick: add }, "Add a member")),
     h("section", { class: "card scroll" }, list, note),
-    h("p", { class: "soft" }, "The role says who counts: a majority of the voters elects the leader and stores each write, while learners only copy the data. The state says who leads at the moment."),
+    h("p", { class: "soft" }, "A majority of the voters elects the leader and commits each write. Learners replicate data but do not vote."),
     h("p", { class: "soft" }, "A node also joins automatically if it is started with --join. Autopilot, which runs on the leader, then makes it a voter if one is needed, and replaces or removes members that stay unreachable."),
   );
 
@@ -66,7 +66,7 @@ export function open(root, app) {
     const answer = await app.ask(
       "Add a member",
       ["You will then see the settings with which to start it.", command(ADD)],
-      [["name", "Its name", NAME], ["url", "Its peer URL", PEER_URL], ["role", "Role", { options: ["voter", "learner"] }]],
+      [["name", "Name", NAME], ["url", "Peer URL", PEER_URL], ["role", "Role", { options: ["voter", "learner"] }]],
       "Add",
     );
     if (!answer) return;
@@ -89,29 +89,29 @@ export function open(root, app) {
     };
     const promote = {
       title: `Make ${name} a voter?`,
-      explained: "Only possible once it has caught up.",
+      explained: "The learner must have caught up with the leader.",
       line: `quorate member promote ${id}`,
       call: () => etcd("cluster/member/promote", { ID: decimal(id) }),
       button: "Promote",
     };
     const move = {
       title: `Change the peer URL of ${name}?`,
-      explained: "The other members then look for it there.",
+      explained: "The other members will connect to the new URL.",
       line: `quorate member update ${id} --peer-urls URL`,
-      fields: [["url", "Its new peer URL", { ...PEER_URL, value: member.peer_urls.join() }]],
+      fields: [["url", "New peer URL", { ...PEER_URL, value: member.peer_urls.join() }]],
       call: ({ url }) => etcd("cluster/member/update", { ID: decimal(id), peerURLs: urls(url) }),
       button: "Change",
     };
     const remove = {
       title: `Remove ${name}?`,
-      explained: `Its data directory cannot be used again. The cluster refuses if the remaining members would have no majority.${app.lesson.demo ? REJOINS : ""}`,
+      explained: `Its data directory cannot be used again. The request is rejected if the cluster would lose quorum.${app.lesson.demo ? REJOINS : ""}`,
       line: `quorate member remove ${id}`,
       call: () => etcd("cluster/member/remove", { ID: decimal(id) }),
       button: "Remove",
     };
     const canLead = member.role === "voter" && !["silent", "stalled", "unstarted"].includes(member.health);
     const entry = (title, what, style) => [title, () => change(app, what), style];
-    return [canLead && entry("Make leader", lead), member.role === "learner" && entry("Make a voter", promote), entry("Change address", move), entry("Remove the member", remove, "danger")];
+    return [canLead && entry("Make leader", lead), member.role === "learner" && entry("Promote to voter", promote), entry("Change peer URL", move), entry("Remove the member", remove, "danger")];
   }
 
   const create = (member) => row(COLUMNS, menu(nameOf(member), () => actions(app.report.members.find(({ id }) => id === member.id))));

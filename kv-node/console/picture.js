@@ -28,15 +28,15 @@ const LINKS = {
   "link-broken": "cut",
   "link-drops-large-packets": "drops large packets",
   "link-slow": "slow",
-  "link-thin": "thin",
-  "link-loses-packets": "loses packets",
+  "link-thin": "low bandwidth",
+  "link-loses-packets": "packet loss",
   "peer-port-closed": "port closed",
   "cannot-connect": "blocked",
   "wrong-address": "wrong address",
   "other-cluster": "other cluster",
   "dns-differs": "wrong address",
-  "tls-fails": "TLS fails",
-  "dns-fails": "no address",
+  "tls-fails": "TLS error",
+  "dns-fails": "DNS error",
 };
 /** The same for a member. */
 const DISKS = { "disk-stalled": "disk stalled", "disk-full": "disk full", "store-damaged": "data damaged", "disk-slow": "disk slow" };

@@ -6,7 +6,7 @@ import { computed, difference } from "./diff.js";
 import { command, h, keyCount, number, sentence } from "./dom.js";
 import { curl, quorate } from "./shell.js";
 
-const ACTIONS = { create: "bring back", update: "change", delete: "delete", leave_out: "leave out", keep: "keep" };
+const ACTIONS = { create: "restore", update: "change", delete: "delete", leave_out: "skip", keep: "keep" };
 const TONES = { create: "good", update: "warn", delete: "bad", leave_out: "soft", keep: "soft" };
 /** How often a confirmed change is sent while the cluster does not answer, and the pause in between. */
 const ATTEMPTS_MAX = 5;
@@ -64,7 +64,7 @@ export async function restoreToMoment(app, prefix) {
   if (!(await app.unlock())) return false;
   // After a mistake, the text is still there.
   for (let typed = "", problem = []; ; ) {
-    const field = ["to", "Go back to a revision or a time", { required: true, placeholder: MOMENTS, value: typed }];
+    const field = ["to", "Restore to revision or time", { required: true, placeholder: MOMENTS, value: typed }];
     const answer = await app.ask(`Restore ${titleOf(prefix)}?`, problem, [field], "Preview");
     if (!answer) return false;
     typed = answer.to;
@@ -80,7 +80,7 @@ export async function restoreToMoment(app, prefix) {
 
 async function revert(app, key, isPrefix, to) {
   const path = `/v1/revert?${scope(key, isPrefix)}&to=${to}`;
-  const becomes = isPrefix ? "All keys with this prefix become what they were" : "The key becomes what it was";
+  const becomes = isPrefix ? "All keys with this prefix are restored to their values" : "The key is restored to its value";
   const line = quorate("revert", [key], `${isPrefix ? "--prefix " : ""}--to ${to}`) ?? curl(path, "-X POST");
   try {
     return await rewrite(app, path, {
@@ -112,8 +112,8 @@ export async function undo(app, revision, written, later = null) {
       verb: "Undo",
       comparison: `/v1/undo?revision=${revision}&${later ?? "force"}`,
       name,
-      explained: [h("p", { class: "soft" }, written), `${later === "keep_later" ? "The other" : "All"} keys that it wrote, in any folder, become what they were before it, in one new revision.`],
-      unchanged: "Its keys already are what they were before it.",
+      explained: [h("p", { class: "soft" }, written), `${later === "keep_later" ? "The other" : "All"} keys that it wrote, in any folder, are restored to their previous values, in one new revision.`],
+      unchanged: "The keys already have their previous values.",
       line,
     });
   } catch (error) {
@@ -129,11 +129,11 @@ export async function undo(app, revision, written, later = null) {
 
 /** Why there is no preview. What takes several revisions is left to the command line, which does not depend on an open page. */
 const refusal = (error, line) =>
-  error.name === "too_many_changes" ? ["This is too much for one revision. The command line does it in several, and shows its progress:", command(line)] : reason(error);
+  error.name === "too_many_changes" ? ["This change is too large for one transaction. Run this command to apply it in batches:", command(line)] : reason(error);
 
 /** Shows what a request would change, and sends it once that is confirmed. Throws if the preview fails. */
 async function rewrite(app, path, { verb, name, explained, unchanged, line, comparison = path }) {
-  const report = await meanwhile("Finding out what would change …", dryRun(path));
+  const report = await meanwhile("Preparing the preview …", dryRun(path));
   if (changesNothing(report)) {
     await app.ask(`Nothing to ${verb.toLowerCase()}`, report.changes.length ? preview(report) : unchanged, [], "Close");
     return false;
@@ -180,20 +180,20 @@ function meanwhile(text, promise) {
 /** Asks how far to go back. Only people know whether several deletions were one mistake. */
 async function choose(app, name, first, last) {
   const options = [[last, `the last deletion, at revision ${number(last)}`], [first, `the first deletion, at revision ${number(first)}`]];
-  const answer = await app.ask(`Restore ${name}?`, "Its keys were not deleted all at once.", [["revision", "Go back to before", { options }]], "Preview");
+  const answer = await app.ask(`Restore ${name}?`, "Its keys were not deleted all at once.", [["revision", "Restore to before", { options }]], "Preview");
   return answer && Number(answer.revision);
 }
 
 /** What would change, as parts of a dialog. */
 function preview({ created, updated, deleted, left_out, kept = 0, overwritten = 0, changes }) {
-  const counts = [["brings back", created], ["changes", updated], ["deletes", deleted]].filter(([, count]) => count);
+  const counts = [["restores", created], ["changes", updated], ["deletes", deleted]].filter(([, count]) => count);
   const summary = new Intl.ListFormat("en-GB").format(counts.map(([verb, count]) => `${verb} ${keyCount(count)}`));
   const more = created + updated + deleted + left_out + kept - changes.length;
   return [
     summary && h("p", {}, h("strong", { class: deleted ? "bad" : "" }, `This ${summary}.`)),
     overwritten > 0 && h("p", { class: "bad" }, `It overwrites later changes to ${keyCount(overwritten)}, listed first.`),
     kept > 0 && `It keeps later changes to ${keyCount(kept)}, listed first.`,
-    left_out > 0 && `${keyCount(left_out)} ${left_out === 1 ? "is left out, because its lease has" : "are left out, because their leases have"} ended.`,
+    left_out > 0 && `${keyCount(left_out)} ${left_out === 1 ? "is skipped, because its lease has" : "are skipped, because their leases have"} ended.`,
     h("ul", { class: "preview", tabIndex: 0, "aria-label": "Changes" }, changes.map((one) => item(one, changes.length === 1))),
     more > 0 && `${number(more)} more ${more === 1 ? "is" : "are"} not shown.`,
   ].filter(Boolean);

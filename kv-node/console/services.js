@@ -23,9 +23,9 @@ const CHARS_MAX = 200;
 
 const COLUMNS = ["Instance", "Address", "Protocol", "Health path", "Lease", "Health"];
 const ANNOUNCE = "quorate announce NAME --address URL --path /x -- COMMAND";
-const CHECKED = "The health is what the balancer that serves this page has found. It checks only the instances that it sends requests to. For the reasons, run ";
+const CHECKED = "Health, as seen by this balancer. It checks only the instances that it routes to. For details, run ";
 const UNCHECKED = "Only a balancer checks the health of instances. Open this page through one, or run ";
-const DENIED = `You may not read these keys. Ask for read permission for the prefix ${PREFIX}, or search for a service that you may read, such as web/.`;
+const DENIED = `Permission denied. Ask for read access to the prefix ${PREFIX}, or search for a service that you can read, such as web/.`;
 
 const shown = (text) => visible(text.length > CHARS_MAX ? `${text.slice(0, CHARS_MAX)}…` : text);
 const counted = (count, what) => `${number(count)} ${what}${count === 1 ? "" : "s"}`;
@@ -65,7 +65,7 @@ async function leasesInView(root) {
   const ids = new Set([...root.querySelectorAll("[data-lease]")].filter(isInView).map((cell) => cell.dataset.lease));
   const left = async (ID) => {
     const { TTL = 0, grantedTTL } = await etcd("lease/timetolive", { ID });
-    return [ID, TTL < 0 ? "ended" : `${span(TTL * 1000)} of ${span(grantedTTL * 1000)} left`];
+    return [ID, TTL < 0 ? "expired" : `${span(TTL * 1000)} of ${span(grantedTTL * 1000)} left`];
   };
   return new Map(await Promise.all([...ids].slice(0, LEASES_MAX).map(left)));
 }
@@ -186,7 +186,7 @@ function draw(parts, { prefix, kvs, count }) {
 export function open(root) {
   /** Ends the pause between two rounds. */
   let wake = () => {};
-  const search = h("input", { type: "search", placeholder: "Services that begin with …", "aria-label": "Search by prefix", oninput: () => wake() });
+  const search = h("input", { type: "search", placeholder: "Search by prefix", "aria-label": "Search by prefix", oninput: () => wake() });
   const parts = layout(root, search);
   let [list, leases, isOpen] = [null, new Map(), true];
   /** Undefined until it is known whether a balancer serves the page. */

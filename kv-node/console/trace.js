@@ -7,16 +7,16 @@ import { duration, h, number, say, setBusy } from "./dom.js";
 
 const STAGES = {
   sent: "request sent",
-  balanced: "request passed on",
+  balanced: "request forwarded",
   received: "request received",
-  forwarded: "request passed on to the leader",
-  appended: "entry passed to the log",
-  synced: "on disk",
-  committed: "knows that it is committed: a majority has it",
+  forwarded: "request forwarded to the leader",
+  appended: "appended to the log",
+  synced: "synced to disk",
+  committed: "committed by a majority",
   applied: "applied",
   watched: "event sent to watchers",
   answered: "response sent",
-  returned: "response passed on",
+  returned: "response forwarded",
   arrived: "response received",
 };
 

@@ -29,7 +29,7 @@ const ROLES = {
   columns: ["Role", "Permissions"],
   get: async (role) => (await etcd("auth/role/get", { role })).perm ?? [],
   describe: permission,
-  draw: (name, all) => (name === "root" ? ["everything"] : all.length ? permissions(all) : [h("span", { class: "soft" }, "no permission")]),
+  draw: (name, all) => (name === "root" ? ["full access"] : all.length ? permissions(all) : [h("span", { class: "soft" }, "no permission")]),
   actions: roleActions,
 };
 
@@ -57,7 +57,7 @@ export function open(root, app) {
   async function load() {
     isIncomplete = false;
     isEnabled = Boolean((await etcd("auth/status")).enabled);
-    say(state, isEnabled ? "Authentication is enabled: every request needs a user." : "Authentication is disabled: everybody can do everything.");
+    say(state, isEnabled ? "Authentication is enabled: all clients must log in." : "Authentication is disabled: all clients have full access.");
     say(toggle, isEnabled ? "Disable authentication" : "Enable authentication");
     toggle.hidden = false;
     const [{ users: names = [] }, { roles: kinds = [] }] = await Promise.all([etcd("auth/user/list"), etcd("auth/role/list")]);
@@ -126,7 +126,7 @@ function listing({ things, columns, get, describe, draw: cell, actions }, search
 
 const ENABLE = {
   title: "Enable authentication?",
-  explained: "This needs a user root with the role root. Programs without a user are rejected from then on.",
+  explained: "The root user must exist and have the root role. Unauthenticated requests will be rejected.",
   line: "quorate auth enable",
   call: () => etcd("auth/enable"),
   button: "Enable",
@@ -134,7 +134,7 @@ const ENABLE = {
 
 const DISABLE = {
   title: "Disable authentication?",
-  explained: "Everybody who reaches a node can then read and change everything.",
+  explained: "Anyone who can connect to a node will have full access.",
   line: "quorate auth disable",
   call: () => etcd("auth/disable"),
   button: "Disable",
@@ -176,7 +176,7 @@ function userActions(name, own, kinds) {
     button: "Grant",
   };
   const revoke = {
-    title: `Take a role from ${name}`,
+    title: `Revoke a role from ${name}`,
     fields: [["role", "Role", choice(own)]],
     ...removal("auth/user/revoke", ({ role }) => ({ name, role }), ({ role }) => quorate("user revoke-role", [name, role])),
     button: "Revoke",
@@ -198,7 +198,7 @@ function roleActions(name, own) {
     title: `Permission for ${name}`,
     explained: "Leave the key empty for all keys. Without --prefix, the command is for KEY only; with a second key, for the range up to it.",
     line: quorate("role grant-permission", [name, "readwrite", "KEY"], "--prefix"),
-    fields: [["kind", "Allow to", { options: ["READWRITE", "READ", "WRITE"] }], ["which", "For", { options: Object.keys(RANGES) }], ["key", "Key"], ["end", "End of the range, which is not part of it; empty for all later keys"]],
+    fields: [["kind", "Access", { options: ["READWRITE", "READ", "WRITE"] }], ["which", "Scope", { options: Object.keys(RANGES) }], ["key", "Key"], ["end", "Range end (exclusive; leave empty for no limit)"]],
     call: ({ kind, which, key, end }) => {
       // It would be ignored, and the permission be for other keys than expected.
       if (end && which !== RANGE) throw new Refused(400, { message: "Only a range has an end." });
@@ -207,7 +207,7 @@ function roleActions(name, own) {
     button: "Grant",
   };
   const revoke = {
-    title: `Take a permission from ${name}`,
+    title: `Revoke a permission from ${name}`,
     fields: [["at", "Permission", { options: own.map((one, at) => [at, permission(one)]) }]],
     ...removal("auth/role/revoke", ({ at }) => ({ role: name, key: own[at].key, range_end: own[at].range_end }), ({ at }) => revocation(name, own[at])),
     button: "Revoke",
@@ -220,10 +220,10 @@ function roleActions(name, own) {
 
 /** The byte 0 as base64. */
 const ZERO = "AA==";
-const RANGE = "the keys from this one on";
+const RANGE = "a range starting at this key";
 /** The keys of a new permission, by the choice in its form. Zero bytes stand for the first key and for no end. */
 const RANGES = {
-  "all keys that begin with this one": (key) => ({ key: key ? encode(key) : ZERO, range_end: prefixEnd(key) }),
+  "all keys with this prefix": (key) => ({ key: key ? encode(key) : ZERO, range_end: prefixEnd(key) }),
   "only this key": (key) => ({ key: encode(key) }),
   [RANGE]: (key, end) => ({ key: key ? encode(key) : ZERO, range_end: end ? encode(end) : ZERO }),
 };

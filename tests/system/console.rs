@@ -242,11 +242,11 @@ async fn an_election_and_a_partition_can_be_watched() {
         .sees(&format!("{second} got the votes of a majority"))
         .await;
     // The page has not moved, so the text of the tour is above the window.
-    browser.press("The tour goes on ↑").await;
+    browser.press("Back to the tour ↑").await;
     browser.sees(&format!("{first} has not responded for")).await;
     browser.sees("Press Start on its card").await;
     browser
-        .sees("1 fault caused by you: nothing lost and no wrong answer so far")
+        .sees("1 fault injected: no lost writes or incorrect reads so far")
         .await;
     photograph(browser, "console").await;
     browser.press("Next").await;
@@ -256,9 +256,9 @@ async fn an_election_and_a_partition_can_be_watched() {
         .await;
 
     browser.press("Write a test key").await;
-    browser.sees("committed: a majority has it").await;
+    browser.sees("committed by a majority").await;
     // The demo's console is behind its balancer.
-    browser.sees("balancer request passed on").await;
+    browser.sees("balancer request forwarded").await;
 
     // The others elect a new leader, and the old one knows that it does not lead any more.
     let lost = console.leader().await;
@@ -286,9 +286,9 @@ async fn an_election_and_a_partition_can_be_watched() {
     browser.press(&format!("Reconnect: {lost}")).await;
     alone.sees("can lose 1 node").await;
     alone.press("Write a test key").await;
-    alone.sees("request passed on to the leader").await;
+    alone.sees("request forwarded to the leader").await;
     browser
-        .sees("2 faults caused by you: nothing lost and no wrong answer so far")
+        .sees("2 faults injected: no lost writes or incorrect reads so far")
         .await;
 
     // Without a majority, nobody knows whether a value is current.
@@ -301,7 +301,7 @@ async fn an_election_and_a_partition_can_be_watched() {
     assert_eq!(browser.run(words).await, json!([expected, expected]));
     browser.sees("No write has been acknowledged for").await;
     browser.press("Compare reads").await;
-    browser.sees("nobody can say whether").await;
+    browser.sees("it is unknown whether").await;
     browser.press("Add a node").await;
     browser.sees("A node cannot be added now").await;
     browser.press("Backups").await;
@@ -373,7 +373,7 @@ async fn the_tour_needs_no_scrolling_and_stays_finished() {
         ),
         (
             vec!["Kill n1".to_owned(), "Kill n2".to_owned()],
-            "Without a majority, also called a quorum, nobody can lead",
+            "Without a majority, also called a quorum, no leader can be elected",
         ),
     ] {
         for button in buttons {
@@ -387,7 +387,7 @@ async fn the_tour_needs_no_scrolling_and_stays_finished() {
     // Whichever leads now. The buttons on the cards do not contain a name.
     let cut_off = "//button[starts-with(., 'Cut off n')]";
     browser.act(cut_off, "click", json!({})).await;
-    browser.sees("leads now. Press Compare reads").await;
+    browser.sees("is the new leader. Press Compare reads").await;
     browser.press("Compare reads").await;
     browser.sees("The old leader still runs").await;
     browser.sees("No write was acknowledged for").await;
@@ -403,7 +403,7 @@ async fn the_tour_needs_no_scrolling_and_stays_finished() {
     browser.press("Keys").await;
     browser.sees("all keys").await;
     browser.press("Cluster").await;
-    browser.sees("That is all there is to it").await;
+    browser.sees("Tour complete").await;
 
     // A node in the picture leads to its card, also from the keyboard.
     browser.run("document.querySelector('.picture a').focus()").await;
@@ -413,7 +413,7 @@ async fn the_tour_needs_no_scrolling_and_stays_finished() {
 
     browser.press("Add a node").await;
     browser
-        .sees("n4 is a learner: it has all data but no vote, so it does not change what can be lost. Add another node")
+        .sees("n4 is a learner: it replicates data but does not vote, so it adds no fault tolerance. Add another node")
         .await;
     console.end().await;
 }
@@ -567,7 +567,7 @@ async fn keys_can_be_browsed_and_changed() {
         .unwrap();
     browser.press("Write").await;
     browser
-        .sees("Somebody else has changed this key in the meantime")
+        .sees("Another client has modified this key")
         .await;
     browser.press("Close").await;
     browser.sees("new: again").await;
@@ -638,7 +638,7 @@ async fn keys_can_be_browsed_and_changed() {
         .await;
     let deleted = "//section//button[starts-with(normalize-space(), 'color deleted')]";
     browser.act(deleted, "click", json!({})).await;
-    browser.sees("There is nothing older.").await;
+    browser.sees("No earlier revisions.").await;
     let history = "return [...document.querySelectorAll('.revisions li')].map((item) => \
         [item.querySelector('h3 span').textContent, item.querySelector('.diff')?.textContent])";
     eventually("the whole history", WITHIN, || async {
@@ -692,7 +692,7 @@ async fn a_deleted_folder_and_an_old_value_can_be_restored() {
     browser.press("Deleted keys").await;
     browser.press("Restore many/").await;
     browser.press("Allow changes").await;
-    browser.sees("This brings back 300 keys.").await;
+    browser.sees("This restores 300 keys.").await;
     browser.sees("200 more are not shown.").await;
     let command = format!(" revert many/ --prefix --to {before}");
     browser.sees(&command).await;
@@ -779,7 +779,7 @@ async fn a_deletion_shows_its_author_and_time_and_can_be_undone() {
         .act(&format!("{newest}//button[.='Undo']"), "click", json!({}))
         .await;
     browser.press("Allow changes").await;
-    browser.sees("This brings back 10,000 keys.").await;
+    browser.sees("This restores 10,000 keys.").await;
     browser.sees(&format!(" undo {revision}")).await;
     browser
         .act("//dialog//button[.='Undo']", "click", json!({}))
@@ -819,7 +819,7 @@ async fn only_administrators_see_who_loads_the_store() {
         .finds("//ul[@aria-label='Largest prefixes']/li[a='many/'][contains(., '300 keys')]")
         .await;
     let is_listed = "return [['users', 'ada'], ['addresses', '127.0.0.1'], ['prefixes', 'busy/']].every(([list, name]) => \
-        document.querySelector(`[aria-label='Busiest ${list}']`).innerText.includes(name))";
+        document.querySelector(`[aria-label='Top ${list}']`).innerText.includes(name))";
     // The lists are about the last second.
     eventually("the writer", WITHIN, || async {
         let request = PutRequest {
@@ -837,7 +837,7 @@ async fn only_administrators_see_who_loads_the_store() {
     browser.press("Log out").await;
     console.log_in("bob", "secret").await;
     browser
-        .finds("//ul[starts-with(@data-empty, 'Only users with the role root')]")
+        .finds("//ul[starts-with(@data-empty, 'Requires the root role')]")
         .await;
     let asked = "return [window.askedForUsage, document.querySelector('.usage').hidden]";
     assert_eq!(browser.run(asked).await, json!([0, true]));

@@ -47,13 +47,13 @@ async fn the_tour_registers_a_name_and_keeps_the_focus() {
         (&["Next", "Kill n"][..], "got the votes of a majority"),
         (&["Next", "Start n"], "It asked the leader for everything"),
         (&["Next", "Kill n1"], "Take away the majority"),
-        (&["Kill n2"], "nobody can lead"),
+        (&["Kill n2"], "no leader can be elected"),
         (&["Next", "Start n1"], "Cut the leader off"),
         (&["Start n2"], "can lose 1 node"),
-        (&["Cut off n"], "leads now. Press Compare reads"),
+        (&["Cut off n"], "is the new leader. Press Compare reads"),
         (&["Compare reads"], "The old leader still runs"),
         (&["Reconnect n"], "can lose 1 node"),
-        (&["Finish"], "That is all there is to it"),
+        (&["Finish"], "Tour complete"),
     ] {
         for button in buttons {
             press(browser, button).await;
