@@ -1,6 +1,7 @@
 //! The console of `quorate demo`, in a real browser. With `QUORATE_SCREENSHOTS=DIR`, the tests also save pictures of it:
 //! `scripts/screenshots` does that for the documentation.
 
+mod live;
 mod tour;
 mod undo;
 
@@ -566,9 +567,7 @@ async fn keys_can_be_browsed_and_changed() {
         .await
         .unwrap();
     browser.press("Write").await;
-    browser
-        .sees("Another client has modified this key")
-        .await;
+    browser.sees("Another client has modified this key").await;
     browser.press("Close").await;
     browser.sees("new: again").await;
     browser.press("Write").await;

@@ -239,6 +239,11 @@ async fn the_page_has_a_live_row_for_each_service() {
     shop.put("internal/a", json!({"address": first, "path": "/open"}))
         .await;
     browser.finds("//body[not(contains(., 'without a path'))]").await;
+    // The new service has taken the first row.
+    assert_eq!(
+        browser.run("return document.activeElement.textContent").await,
+        "shop"
+    );
     browser.resize(360, 700).await;
     assert_eq!(
         browser
@@ -252,5 +257,19 @@ async fn the_page_has_a_live_row_for_each_service() {
     shop.put("shop/a", instance(&first, "once more")).await;
     browser
         .finds("//table[@class='backends']//th[bdi = 'once more']")
+        .await;
+    says_when_it_is_out_of_date(&browser).await;
+}
+
+async fn says_when_it_is_out_of_date(browser: &Browser) {
+    browser
+        .run("getSelection().selectAllChildren(document.querySelector('h1'))")
+        .await;
+    browser.sees("Updates are paused").await;
+    browser
+        .run("getSelection().empty(); window.fetch = () => Promise.reject(new TypeError())")
+        .await;
+    browser
+        .finds("//*[@role='status'][contains(., 'is not responding')]")
         .await;
 }

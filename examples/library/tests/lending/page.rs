@@ -8,6 +8,8 @@ use crate::Library;
 
 const PHONE_WIDTH: u32 = 360;
 const MARKUP: &str = "<img src=x onerror=alert(1)> &amp; <b>";
+/// The browser's clock is 30 days ahead.
+const WRONG_CLOCK: &str = "const realNow = Date.now; Date.now = () => realNow() + 30 * 86_400_000";
 /// Loses the response to the next change, after the service has made it.
 const LOSE_RESPONSE: &str = "const ask = window.fetch;
     window.fetch = async (path, options) => {
@@ -57,6 +59,8 @@ async fn begins(browser: &Browser) {
     shows(browser, "catalogue", "Yours until").await;
     let focused = browser.run("return document.activeElement.ariaLabel").await;
     assert_eq!(focused, "Return Villette");
+    browser.press("Dismiss").await;
+    assert_eq!(browser.run("return document.activeElement.id").await, "catalogue");
 }
 
 /// Another user cannot get the only copy, and sees that its loan is overdue.
@@ -159,6 +163,7 @@ async fn people_can_borrow_books() {
     }
     let library = Library::open(&["users", "books", "loans"], 14).await;
     let browser = Browser::open(1200, true).await;
+    browser.prepare(WRONG_CLOCK).await;
     browser.go(&library.url).await;
     begins(&browser).await;
     knows_what_is_overdue(&library, &browser).await;

@@ -10,6 +10,12 @@ const PHONE_WIDTH: u32 = 390;
 const NOTE_APPEARANCE: &str = "new MutationObserver(() => { \
                                    if (document.body.textContent.includes('Night cap')) window.appearedAt ??= Date.now() \
                                }).observe(document.body, {childList: true, subtree: true})";
+/// The first stream of events gets an error response, after which a browser does not reconnect by itself.
+const FAIL_FIRST_STREAM: &str = "const Source = EventSource;
+    window.EventSource = function () {
+        window.EventSource = Source;
+        return new Source('/events/missing');
+    }";
 /// Notes when a form is sent.
 const NOTE_SUBMISSION: &str = "addEventListener('submit', () => sessionStorage.sentAt = Date.now())";
 
@@ -20,9 +26,11 @@ async fn people_can_buy() {
     }
     let shop = Shop::open().await;
     let visitor = Browser::open(1200, true).await;
+    visitor.prepare(FAIL_FIRST_STREAM).await;
     visitor.go(&shop.url).await;
     visitor.run(NOTE_APPEARANCE).await;
     visitor.tab_to("Add Canvas shoes to the cart").await;
+    visitor.run("window.before = document.activeElement").await;
 
     // Staff add an item, which appears on the open page, even while the focus is among the goods.
     let staff = Browser::open(1200, true).await;
@@ -51,6 +59,8 @@ async fn people_can_buy() {
     println!("the new item appeared after {took_ms} ms");
     let focused = visitor.run("return document.activeElement.ariaLabel").await;
     assert_eq!(focused, "Add Canvas shoes to the cart");
+    let is_kept = visitor.run("return window.before.isConnected").await;
+    assert_eq!(is_kept, true, "an unchanged product was replaced");
     staff_describe_a_product(&staff, &visitor, &shop).await;
     staff.resize(PHONE_WIDTH, 900).await;
     fits(&staff, &shop, "/admin?edit=night-cap").await;
@@ -72,6 +82,9 @@ async fn people_can_buy() {
     visitor.press("Buy now").await;
     visitor.sees("paid").await;
     visitor.sees("It is on its way to you").await;
+    // Only the page to which the checkout has led follows a redirect.
+    let redirects = "return performance.getEntriesByType('navigation')[0].redirectCount";
+    assert_eq!(visitor.run(redirects).await, 1, "the order page was reloaded");
 
     with_a_phone_without_scripts(&shop).await;
 }

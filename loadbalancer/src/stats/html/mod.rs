@@ -57,11 +57,7 @@ fn console(snapshot: &Snapshot, visited: &str) -> Option<String> {
 fn overview(out: &mut String, snapshot: &Snapshot, visited: &str) {
     out.push_str("<nav>");
     if let Some(console) = console(snapshot, visited) {
-        let _ = write!(
-            out,
-            "<a href=\"{}\">Cluster console</a> ",
-            Text(&console)
-        );
+        let _ = write!(out, "<a href=\"{}\">Cluster console</a> ", Text(&console));
     }
     let rejected = snapshot.pools.iter().filter_map(|pool| pool.rejections.as_ref());
     let count: usize = rejected.clone().map(|summary| summary.count).sum();
@@ -251,9 +247,10 @@ mod tests {
             (overview, ["0 of 1 up", "</bdi> ejected", "circuit open"]),
             (details, ["10.0.0.1:3000", "state ejected", "for <code>/b</code>"]),
         ] {
-            for part in parts
-                .into_iter()
-                .chain(["6/s · peak 6/s", r"&lt;b&gt;\u202eweb", "&lt;script&gt;&amp;"])
+            for part in
+                parts
+                    .into_iter()
+                    .chain(["6/s · peak 6/s", r"&lt;b&gt;\u202eweb", "&lt;script&gt;&amp;"])
             {
                 assert!(page.contains(part), "{part}: {page}");
             }

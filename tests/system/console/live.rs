@@ -1,0 +1,139 @@
+//! The console for somebody who uses a keyboard or a screen reader, has a wrong clock, or watches a cluster with a long history.
+
+use kv_proto::etcdserverpb::PutRequest;
+use quorate_browser::{ENTER, TAB};
+use serde_json::json;
+
+use super::{Console, FOCUSED, UP, WITHIN, write_folders};
+use crate::harness::eventually;
+
+const END: &str = "\u{e010}";
+
+/// The browser's clock is a day ahead, and gains another hour whenever it is read.
+const WRONG_CLOCK: &str = "
+    let wrong = Date.now() + 86_400_000;
+    Date.now = () => (wrong += 3_600_000);";
+
+/// Gives the cluster 50 minutes of load, a backup from ten minutes ago, long names, and terms of many lengths.
+const LONG_HISTORY: &str = "
+    const send = window.fetch;
+    const load = [{ age_ms: 3_000_000, writes_per_s: 3500, reads_per_s: 0 }];
+    window.fetch = async (path, options) => (path === '/v1/cluster/load' ? Response.json(load) : send(path, options));
+    const parse = JSON.parse;
+    JSON.parse = (text) => {
+        const report = parse(text);
+        if (!report?.cluster_id) return report;
+        report.archive = { url: 'file:///a', revision: 12345, lag_ms: 0, backup_unix_ms: report.at_unix_ms - 600_000 };
+        report.timeline.push({ kind: 'backup', at_unix_ms: 0, text: 'revision 54321 at a:2379' });
+        const terms = [1, 2, 30, 90, 180, 300, 450].map((from, at) => ({ from, term: 8 + at }));
+        for (const member of report.members) {
+            member.name = `quorate-kv-node-${member.name}`;
+            if (member.node) Object.assign(member.node.log, { first: 1, last: 1000, terms });
+        }
+        return report;
+    };";
+
+/// Whether any term is labelled, and the visible labels of terms and nodes that are wider than their shapes.
+const CUT_LABELS: &str = "
+    const box = (element) => element.getBoundingClientRect();
+    const shape = (label) => box(label.parentNode.querySelector('circle') ?? label.parentNode);
+    const terms = [...document.querySelectorAll('.terms small')].filter((label) => box(label).top < shape(label).bottom - 1);
+    const labels = [...terms, ...document.querySelectorAll('.dot text')];
+    const cut = labels.filter((label) => box(label).left < shape(label).left || box(label).right > shape(label).right);
+    return [terms.length > 0, cut.map((label) => label.textContent)]";
+
+const AXES: &str = "return [...document.querySelectorAll('.chart:first-child .axis span')].map((label) => label.textContent).join('|')";
+
+/// Whether screen readers announce changes to the cluster's health, and to the checker's running count.
+const ANNOUNCED: &str = "return ['h1', '.verdict'].map((part) => document.querySelector(part).closest('[aria-live], [role=status]') !== null)";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_long_history_is_readable_despite_a_wrong_clock() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let console = Console::open(true).await;
+    let browser = &console.browser;
+    assert_eq!(browser.run(ANNOUNCED).await, json!([true, false]));
+    browser.prepare(WRONG_CLOCK).await;
+    browser.prepare(LONG_HISTORY).await;
+    // Another page, so that the console is loaded again.
+    browser.go("about:blank").await;
+    browser.go(&console.url("")).await;
+    console
+        .shows(AXES, json!("4,000/s|2,000/s|0|60 min ago|30 min ago|now"))
+        .await;
+    for text in [
+        ", just now",
+        "p99 ",
+        "at revision 12,345",
+        "revision 54,321 at a:2379",
+    ] {
+        browser.sees(text).await;
+    }
+    for width in [1280, 390] {
+        browser.resize(width, 800).await;
+        console.shows(CUT_LABELS, json!([true, []])).await;
+    }
+    browser.press("Backups").await;
+    browser.sees("last full backup 10 min ago").await;
+    console.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_key_in_a_long_list_is_deleted_with_a_few_keystrokes() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let console = Console::open(false).await;
+    let browser = &console.browser;
+    let client = console.client();
+    write_folders(&client, 150).await;
+    let put = PutRequest {
+        key: "many/0000148a".into(),
+        ..PutRequest::default()
+    };
+    client.put(put.clone()).await.unwrap();
+    browser.go(&console.url("keys/many/")).await;
+    browser.press("Enable editing").await;
+    browser.press("Allow changes").await;
+    browser.finds("//button[.='Disable editing']").await;
+    browser.finds("//a[.='0000149/']").await;
+    browser
+        .act("//label[normalize-space()='Live']", "click", json!({}))
+        .await;
+
+    browser.tab_to("0000000/").await;
+    browser.type_keys(TAB).await;
+    assert_eq!(browser.run(FOCUSED).await, "Live changes");
+    browser.run("document.querySelector('.tree a').focus()").await;
+    browser.type_keys(&format!("{END}{UP}{ENTER}")).await;
+    console.shows(FOCUSED, json!("many/0000148a")).await;
+    browser.type_keys(&TAB.repeat(2)).await;
+    assert_eq!(browser.run(FOCUSED).await, "Delete");
+
+    // A change replaces the button. The page does not say when its watch has begun, so the write is repeated.
+    browser.run("window.before = document.activeElement").await;
+    eventually("the change", WITHIN, || async {
+        client.put(put.clone()).await.unwrap();
+        let is_replaced = browser.run("return !window.before.isConnected").await == true;
+        is_replaced
+            .then_some(())
+            .ok_or_else(|| "the page does not show it".to_owned())
+    })
+    .await;
+    assert_eq!(browser.run(FOCUSED).await, "Delete");
+    let last = PutRequest {
+        value: "final".into(),
+        ..put
+    };
+    client.put(last).await.unwrap();
+    browser.finds("//div[@class='viewer']/pre[.='final']").await;
+
+    browser.type_keys(ENTER).await;
+    browser.finds("//dialog[@open]//button[.='Delete']").await;
+    browser.type_keys(ENTER).await;
+    browser.sees("This key no longer exists").await;
+    console.shows(FOCUSED, json!("Details")).await;
+    console.end().await;
+}
