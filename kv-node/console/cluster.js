@@ -168,7 +168,7 @@ async function disarm(app) {
 
 /** Each with its name, a longer explanation, and its value. */
 const FIGURES = [
-  ["replication lag", "Entries of the leader's log that this node does not have yet", (member) => (member.role === "leader" ? null : member.lag === null ? "–" : `${number(member.lag)} ${member.lag === 1 ? "entry" : "entries"}`)],
+  ["lag", "Entries of the leader's log that this node does not have yet", (member) => (member.role === "leader" ? null : member.lag === null ? "–" : `${number(member.lag)} ${member.lag === 1 ? "entry" : "entries"}`)],
   ["client writes", "Writes that clients sent to this node in the last second. Every node stores all writes, whichever node got them", (member) => member.load && `${number(member.load.writes_per_s)}/s`],
   ["client reads", "Reads that clients sent to this node in the last second", (member) => member.load && `${number(member.load.reads_per_s)}/s`],
   ["keys", "Keys in this node's copy of the data", ({ node }) => number(node.keys)],

@@ -131,7 +131,7 @@ export function span(ms) {
   if (seconds < 120) return `${seconds} s`;
   if (seconds < 7200) return `${Math.floor(seconds / 60)} min`;
   if (seconds < 172_800) return `${Math.floor(seconds / 3600)} h`;
-  return `${Math.floor(seconds / 86_400)} days`;
+  return `${number(Math.floor(seconds / 86_400))} days`;
 }
 
 /** `12 s ago`, `just now` */

@@ -10,7 +10,7 @@ const RING = { x: 200, y: 150, radius: 102 };
 const LABEL = { character: 6.2, margin: 12, height: 17 };
 
 /** The most characters of a name that fit into a circle, its largest font size, and the limit on font size times characters. */
-const NAME = { charsMax: 13, sizeMax: 15, room: 116 };
+const NAME = { charsMax: 12, sizeMax: 15, room: 106 };
 
 const ROLES = { leader: "leader", voter: "follower", learner: "learner" };
 export const HEALTH = {
