@@ -32,7 +32,7 @@ async fn page_json_and_metrics_agree() {
     for part in [
         &a.addr.to_string(),
         "Storage nodes",
-        "/console/\">See the cluster",
+        "/console/\">Cluster console",
         "Web apps",
         "state up",
         "state down",

@@ -208,7 +208,7 @@ async fn the_others_go_on_without_a_service() {
     for part in ["<h1>Sorry</h1>", "Ordering "] {
         assert!(orders.0 >= 500 && orders.1.contains(part), "{orders:?}");
     }
-    for part in ["Straw hat", "Logging in does not work"] {
+    for part in ["Straw hat", "We cannot verify your login"] {
         assert!(goods.0 == 200 && goods.1.contains(part), "{goods:?}");
     }
 }
