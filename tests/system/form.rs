@@ -188,3 +188,25 @@ async fn a_wrong_clock_does_not_age_a_name_and_its_accents_stay_in_its_row() {
     let clip = "return getComputedStyle(document.querySelector('td.name')).clipPath";
     assert_eq!(browser.run(clip).await, "inset(1px 0px)");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_taken_name_is_extended_and_a_lost_connection_is_shown() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let (system, browser) = open().await;
+    assert_eq!(system.browser().register("Ada").await, Outcome::Registered);
+    browser.fill("Your name", &[("name", "Ada")]).await;
+    browser.finds("//input[@aria-invalid]").await;
+    eventually("the caret after the name", WITHIN, || async {
+        let caret = browser
+            .run("return document.activeElement.selectionStart ?? null")
+            .await;
+        (caret == 3).then_some(()).ok_or(caret.to_string())
+    })
+    .await;
+
+    browser.go(&system.site()).await;
+    drop(system);
+    browser.sees("this page may be out of date").await;
+}

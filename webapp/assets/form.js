@@ -1,4 +1,4 @@
-// Lets the form be sent twice without harm, and continues by itself after an outage of the store.
+// Lets the form be sent twice without harm, and resumes after an outage of the store.
 
 (() => {
   const PROBE_MS = 1000;
@@ -67,6 +67,9 @@
     history.replaceState(null, "", address);
     show(page);
   }
+
+  // Browsers put the caret before a name that the server has filled in, but visitors correct a name at its end.
+  if (field()?.autofocus && field().value === field().defaultValue) field().setSelectionRange(field().value.length, field().value.length);
 
   const outage = document.getElementById("outage");
   if (outage) recover("registering" in outage.dataset);

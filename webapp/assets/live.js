@@ -23,6 +23,7 @@
   let clock = { server: Date.now(), steady: performance.now(), wall: Date.now() };
   let newsAt = -Infinity;
   let unannounced = 0;
+  let connectedAt = performance.now();
 
   const main = () => document.getElementById("main");
   const rows = () => [...main().querySelectorAll("tbody tr")];
@@ -51,6 +52,7 @@
       if (add([...template.content.querySelectorAll("tr")])) after = event.lastEventId;
       else refresh();
     });
+    source.addEventListener("open", showConnection);
     source.addEventListener("missed", refresh);
     // The browser reconnects after a lost connection, but not after an error response.
     source.addEventListener("error", () => {
@@ -180,7 +182,16 @@
     return `${count} ${unit}${count === 1 ? "" : "s"} ago`;
   }
 
+  function showConnection() {
+    if (document.hidden || after === null || source?.readyState === EventSource.OPEN) connectedAt = performance.now();
+    const isLost = performance.now() - connectedAt > ANSWER_WITHIN_MS;
+    const notice = document.getElementById("offline");
+    // During an upgrade, the page may come from an earlier release.
+    if (notice) write(notice, isLost ? "The connection was lost, so this page may be out of date. Retrying." : "");
+  }
+
   function tick() {
+    showConnection();
     // The two clocks part when the computer sleeps or its clock is set. Only the server can tell which it was.
     const drift = Date.now() - clock.wall - (performance.now() - clock.steady);
     const hasLeftList = isBehind && !document.getElementById("list")?.contains(document.activeElement);
