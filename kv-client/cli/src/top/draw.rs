@@ -33,7 +33,7 @@ pub(super) const KEYS: [&str; 2] = [
     "↑↓ select   L make leader   P promote   D remove   A add",
     "U usage  F defragment  B backup  C disarm alarms  Q quit",
 ];
-const BUSIEST: &str = "Busiest keys, writes/s";
+const BUSIEST: &str = "Hot keys, writes/s";
 /// Number of problems that are shown.
 const PROBLEMS_MAX: usize = 3;
 /// Lines for the log and the latency of a member.
@@ -107,7 +107,7 @@ fn draw_events(frame: &mut Frame<'_>, cluster: &Cluster, now: SystemTime, rest: 
     .areas(rest);
     frame.render_widget(
         Paragraph::new(timeline(cluster, now, events.width.into()))
-            .block(Block::new().title("What happened".bold())),
+            .block(Block::new().title("Events".bold())),
         events,
     );
     frame.render_widget(
@@ -303,7 +303,7 @@ mod tests {
         Latency of n2 (p99): writes 3.5 ms, reads -
         Log: 0 to 100, committed 0, applied 0, snapshot 0
 
-        What happened                                           Busiest keys, writes/s
+        Events                                                  Hot keys, writes/s
            12 s  n2 became the leader of term 5                     900  /registry/pods/
 
 
