@@ -18,10 +18,18 @@ pub(in crate::overview) fn availability(
         return "Reads and writes fail";
     };
     let is_leader_full = |it: &Finding| it.code == Code::DiskFull && it.culprits.contains(leader);
+    // The leader rejects writes as soon as its quota is used up, which is before the alarm is committed.
+    let is_over_quota = |member: &Member| {
+        let node = member.node.as_ref().filter(|_| member.id == *leader);
+        node.is_some_and(|node| node.quota_bytes > 0 && node.db_used_bytes >= node.quota_bytes)
+    };
     if is_standby(cluster, copies) {
         return "Reads and writes are rejected";
     }
-    if !cluster.alarms.is_empty() || findings.iter().any(is_leader_full) {
+    if !cluster.alarms.is_empty()
+        || findings.iter().any(is_leader_full)
+        || cluster.members.iter().any(is_over_quota)
+    {
         return "Writes are rejected";
     }
     match cluster.failure_tolerance {

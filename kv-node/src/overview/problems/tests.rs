@@ -364,6 +364,17 @@ fn the_end_of_the_quota_is_announced() {
 }
 
 #[test]
+fn the_headline_does_not_wait_for_the_space_alarm() {
+    let headline = |used_bytes| {
+        let mut scene = Scene::new(3);
+        scene.node(0).db_used_bytes = used_bytes;
+        super::availability(&scene.cluster, &Default::default(), &[])
+    };
+    assert_eq!(headline(999 << 20), "Reads and writes work");
+    assert_eq!(headline(1000 << 20), "Writes are rejected");
+}
+
+#[test]
 fn history_is_uncompacted_if_no_member_compacts_it() {
     let with = |revisions: [u64; 3]| {
         after(|it| (0..3).for_each(|id| it.of(id).uncompacted_revisions = revisions[id]))
