@@ -44,13 +44,13 @@ limits! {
 
     /// A member that has no leader, or whose calls to the leader get no answer, stops proposing writes.
     UNANSWERED = 3 * ELECTION;
-    /// A member that has stored nothing while the others commit is left behind.
+    /// A member that has stored nothing while the others commit stops serving clients.
     LOG_STALL = ELECTION * 5 / 2;
-    /// A member that stores entries this long after their commit is left behind.
+    /// A member that stores entries this long after their commit stops serving clients.
     LOG_DELAY = 5 * ELECTION;
-    /// A member that was left behind has caught up once it stores entries within this time.
+    /// A member that has fallen behind serves again once it stores entries within this time.
     CAUGHT_UP = ELECTION;
-    /// A member that has applied no committed entry is not ready, and is left behind if it follows a leader.
+    /// A member that has applied no committed entry is not ready, and stops serving clients if it is a follower.
     APPLY_STALL = 10 * ELECTION;
 
     /// For autopilot, a follower that has answered no heartbeat is unreachable.
@@ -62,7 +62,7 @@ limits! {
     /// For autopilot, a leader that was paused for this long knows nothing about its followers.
     LEADER_PAUSE = 5 * ELECTION;
 
-    /// A candidate's probe of another voter has to succeed within this time, and the leader's within twice as much.
+    /// The timeout of a candidate's probe of another voter. The leader's probes get twice as long.
     PROBE = ELECTION / 2;
     /// The limit for probes if the shorter one has found no better leader.
     SLOW_PROBE = 2 * ELECTION;
@@ -111,8 +111,6 @@ fixed_limits! {
     COPY_LAG_MS: u64 = 10_000, "ms";
     /// A larger difference between two clocks is reported, as in etcd.
     CLOCK_OFFSET_MS_MAX: u64 = 1_000, "ms";
-    /// A member with more committed entries left to apply is not ready.
-    UNAPPLIED_ENTRIES_MAX: u64 = 5000;
     /// For autopilot, a follower that lacks more entries has not caught up.
     CAUGHT_UP_ENTRIES: u64 = 1000;
     /// A history of this many revisions is reported if it has more than two for each key.
@@ -126,6 +124,9 @@ fixed_limits! {
     /// A member that its CPU limit throttles this much is reported.
     THROTTLED_PERCENT_MAX: u64 = 25, "%";
 }
+
+/// A member with more committed entries left to apply is not ready. `docs/reference/limits.md` lists this limit.
+pub(crate) const UNAPPLIED_ENTRIES_MAX: u64 = 5000;
 
 // The remaining limits filter out noise, and are too detailed for the manual.
 
