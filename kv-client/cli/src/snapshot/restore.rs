@@ -290,9 +290,15 @@ fn how_to_start(data_dir: &Path, founder: Option<&Founder>) -> String {
     let (what, peer_urls) = match founder {
         Some(Founder { name, members, .. }) => {
             let names = members.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+            let has_tls = members[name].iter().any(|url| url.starts_with("https:"));
+            let tls = if has_tls {
+                " add its TLS flags to this command"
+            } else {
+                ""
+            };
             let what = format!(
                 "It belongs to {name} in a new cluster of {names}, which serves once a majority has been restored from the \
-                 same backup and started. Start this member with its usual flags, or:"
+                 same backup and started. Start this member with its usual flags, or{tls}:"
             );
             (what, members[name].join(","))
         }
