@@ -21,6 +21,9 @@ use crate::{
 /// Pause before a request is retried, unless the leader changes earlier.
 pub(super) const REROUTE_PAUSE: Duration = Duration::from_millis(50);
 
+/// How long a node that becomes the leader while it is leaving handles the changes of others first. If it transferred the leadership at once,
+/// two leaving nodes could pass it back and forth, and no node would be removed.
+const LEAVING_LEADER_DELAY: Duration = Duration::from_millis(500);
 /// The shortest time that a promotion waits for entries that are on their way to the learner.
 const IN_FLIGHT_MIN: Duration = Duration::from_millis(200);
 /// How long a promotion waits for the response of a learner that has all entries, which may have started since the last heartbeat.
@@ -53,7 +56,12 @@ impl Membership {
             change,
         };
         let request = &request;
+        let is_leaving = matches!(request.change, Change::Leave { .. });
+        let led_term = self.leadership.own_term();
         let attempt = |leader| async move {
+            if is_leaving && leader == Leader::Here && self.leadership.own_term() != led_term {
+                tokio::time::sleep(LEAVING_LEADER_DELAY).await;
+            }
             let answer = match leader {
                 Leader::Here => self.change_by(deadline, request.change.clone()).await,
                 Leader::There(_, leader) => self.ask_leader(&leader, request, deadline).await,

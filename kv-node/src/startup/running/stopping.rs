@@ -26,6 +26,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node tries to leave its cluster. After that, it stops and remains a member.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A new leader has not heard from all voters yet. If it calls the cluster unhealthy, a leaving node asks once more after this time.
+const NEW_LEADER_DELAY: Duration = Duration::from_millis(300);
 
 impl Running {
     /// Leaves the cluster for good and returns `true`. If that would break the quorum or `--min-voters`, or fails,
@@ -44,11 +46,16 @@ impl Running {
         // finds out that it has left.
         self.note(|identity| identity.leaving = true);
         let deadline = Instant::now() + LEAVE_TIMEOUT;
+        let mut was_unhealthy = false;
         let why = loop {
             match node.change_members(leave.clone(), deadline).await {
                 // If it is no longer a member, an earlier attempt to leave has succeeded.
                 Ok(_) | Err(ChangeError::Refused(Refusal::NotFound)) => break None,
                 Err(ChangeError::Unknown) if Instant::now() < deadline => {}
+                Err(ChangeError::Refused(Refusal::Unhealthy)) if !was_unhealthy => {
+                    was_unhealthy = true;
+                    tokio::time::sleep(NEW_LEADER_DELAY).await;
+                }
                 Err(error) => break Some(error),
             }
         };

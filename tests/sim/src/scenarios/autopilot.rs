@@ -375,6 +375,23 @@ fn three_five_three_under_load_and_who_leaves_comes_back_as_another() {
     });
 }
 
+/// `docker compose stop` signals all nodes at once.
+#[test]
+fn nodes_that_leave_together_transfer_the_leadership_once() {
+    simulate(async |world| {
+        let cluster = reaping(world, 5, 3);
+        let mut nodes = cluster.found().await;
+        grow(&cluster, &mut nodes, 5, "three-five").await;
+        until_equal(&nodes).await;
+        let term = nodes[0].node.term();
+
+        let left = futures::future::join_all(nodes.iter().map(|up| up.running.leave(&up.node))).await;
+        assert_eq!(left.iter().filter(|has_left| **has_left).count(), 2);
+        assert!(nodes.iter().all(|up| up.node.term() <= term + 1));
+        stop_all(nodes).await;
+    });
+}
+
 #[test]
 fn one_three_five_one_under_load() {
     simulate(async |world| {
