@@ -230,14 +230,15 @@ fn leader_named_by_others(gathered: &Gathered) -> Option<String> {
         known.is_older || answer.is_some_and(|answer| answer.node.leader.as_ref() == Some(leader))
     };
     let itself = members.clone().find(|known| is_leader(known));
+    let voters = members.filter(|known| known.votes);
+    let backing = voters.clone().filter(|known| is_leader(known) || follows(known));
+    let has_majority = backing.count() > voters.count() / 2;
     let leads = match itself.and_then(Known::fresh) {
-        // A report that reaches a quorum would have been used.
-        Some(answer) => answer.report.is_none() && answer.node.leader.as_ref() == Some(leader),
-        None => {
-            let voters = members.filter(|known| known.votes);
-            let backing = voters.clone().filter(|known| is_leader(known) || follows(known));
-            backing.count() > voters.count() / 2
+        // Any report of this leader lacks a quorum, or it would have been used. A few late heartbeats cause that, as during a membership change.
+        Some(answer) => {
+            answer.node.leader.as_ref() == Some(leader) && (answer.report.is_none() || has_majority)
         }
+        None => has_majority,
     };
     leads.then(|| leader.clone())
 }

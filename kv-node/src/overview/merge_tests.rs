@@ -308,6 +308,21 @@ fn a_paused_leader_leads_until_a_majority_has_given_it_up() {
     assert_eq!(leader([None, None, waits, follows]), None);
 }
 
+#[test]
+fn late_heartbeats_do_not_hide_a_leader_that_a_majority_follows() {
+    let leader = |named| {
+        let mut report = cluster().members.remove(1).latest.unwrap().report.unwrap();
+        report.failure_tolerance = -1;
+        let mut gathered = naming(named);
+        gathered.members[1].latest.as_mut().unwrap().report = Some(report);
+        merge(&gathered).leader
+    };
+    let follows = Some(Some("2"));
+    assert_eq!(leader([follows; 4]).as_deref(), Some("2"));
+    assert_eq!(leader([None, follows, None, follows]), None);
+    assert_eq!(leader([follows, Some(None), follows, follows]), None);
+}
+
 /// The leader reaches a quorum, but not the member that reports.
 #[test]
 fn in_an_asymmetric_partition_the_other_voters_say_who_leads() {

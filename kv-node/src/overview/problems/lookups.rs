@@ -69,7 +69,7 @@ pub(super) fn failing(
     let mut finding = Finding::warning(
         Code::DnsFails,
         format!("DNS lookup fails: {from} cannot look up the address of {to}. {effect}."),
-        "Either the name servers fail or the records are gone: try `getent hosts NAME` on those machines. Do not restart any member until that works.",
+        "If the name belongs to a stopped container or pod, start it again. Otherwise, check DNS with `getent hosts NAME` on those machines, and restart no member until that works.",
     )
     .suspects(&sources | &targets)
     .evidence([format!("{}: {}", list(&Vec::from_iter(&urls)), list(&Vec::from_iter(errors)))]);
