@@ -5,7 +5,7 @@
 //! list the name again. All reads for one page use one revision.
 //!
 //! A page costs its own rows and the deleted ones between them. Where those are many compared with the remaining
-//! names, the names' own keys are read instead.
+//! names, the names' own keys are read instead. They are also read if an index has evidently been deleted.
 
 use crate::entry::{Entry, StoredEntry};
 use crate::keys::{BY_NAME, BY_TIME, BY_TIME_ASC, Cursor, Position, after, name_key, prefix_end};
@@ -112,7 +112,7 @@ impl Reader<'_> {
         loop {
             let answer = self.range(start, prefix_end(index).into(), count).await?;
             let Some(last) = answer.kvs.last() else {
-                return Ok(found);
+                return self.scan(cursor, wanted).await;
             };
             start = after(&last.key);
             checked += answer.kvs.len();
@@ -122,6 +122,10 @@ impl Reader<'_> {
                 answer.kvs
             };
             found.extend(self.registered(&rows).await?);
+            let is_whole_index = cursor.is_none() && !answer.more;
+            if is_whole_index && found.len() < wanted && (found.len() as u64) < self.total().await? {
+                return self.scan(cursor, wanted).await;
+            }
             if found.len() >= wanted || !answer.more {
                 found.truncate(wanted);
                 return Ok(found);

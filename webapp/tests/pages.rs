@@ -290,6 +290,18 @@ async fn the_own_key_of_a_name_decides_whether_it_is_listed() {
 }
 
 #[tokio::test]
+async fn names_stay_listed_after_a_range_deletion_has_removed_the_indexes() {
+    let (store, web) = start().await;
+    store_name(&store, "Ada", 1);
+    for (key, _) in store.values("names/by-time") {
+        store.delete(&key);
+    }
+    assert_eq!(listed(&web.page("/").await.1), ["Ada"]);
+    store_name(&store, "Grace", 2);
+    assert_eq!(listed(&web.page("/").await.1), ["Grace", "Ada"]);
+}
+
+#[tokio::test]
 async fn pages_are_full_in_both_directions_however_many_names_are_deleted() {
     for step in [2_u128, 400] {
         let (store, web) = start().await;
