@@ -197,7 +197,7 @@ async fn a_taken_name_is_extended_and_a_lost_connection_is_shown() {
     let (system, browser) = open().await;
     assert_eq!(system.browser().register("Ada").await, Outcome::Registered);
     browser.fill("Your name", &[("name", "Ada")]).await;
-    browser.finds("//input[@aria-invalid]").await;
+    browser.sees("Try another name").await;
     eventually("the caret after the name", WITHIN, || async {
         let caret = browser
             .run("return document.activeElement.selectionStart ?? null")
