@@ -19,14 +19,13 @@ impl LeaderTransfer {
     pub(super) async fn check_leader(&self, heard: &LeaderContact) {
         planted!("useless-leader-stays" => return);
         let deadlines = self.0.network.deadlines();
-        let mut request = ProbeRequest::of(Check::Small, deadlines.tick());
+        let request = ProbeRequest::of(Check::Small, deadlines.tick());
         let mut health = self.0.health.subscribe();
         let mut is_distrusted = false;
         while is_distrusted || health.wait_for(|own| own.misses_leader).await.is_ok() {
             let leader = self.0.raft.server_metrics().borrow_watched().vote.leader_id;
             let voters: BTreeSet<u64> = self.0.raft.voter_ids().collect();
             *self.0.unreached.lock() = &voters - &[self.own_id(), leader.voted_for].into();
-            request.suspect = Some(leader.voted_for);
             let report = self.clone().report(request.clone()).await;
             // After a short fault, this node would otherwise help to replace the leader if another follower has one.
             if is_distrusted && report.reaches(leader.voted_for, request.limit) {

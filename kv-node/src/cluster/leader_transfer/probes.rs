@@ -6,7 +6,8 @@ use std::{
     time::Duration,
 };
 
-use futures::{Stream, StreamExt, future::join_all, stream::FuturesUnordered};
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+use openraft::async_runtime::watch::WatchReceiver;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Status;
@@ -33,9 +34,6 @@ pub(super) struct ProbeRequest {
     bytes: usize,
     /// See [`Connectivity::limit`]. Probes go on for up to twice as long.
     pub limit: Duration,
-    /// A voter whose silence ends all probes after `limit`. A follower names its leader here.
-    #[serde(skip)]
-    pub suspect: Option<u64>,
 }
 
 impl ProbeRequest {
@@ -49,7 +47,6 @@ impl ProbeRequest {
         ProbeRequest {
             bytes,
             limit: tick * ticks,
-            suspect: None,
         }
     }
 }
@@ -105,15 +102,17 @@ impl LeaderTransfer {
         let mut pending: FuturesUnordered<_> =
             others.iter().map(|id| self.reach(*id, bytes, limit)).collect();
         let mut probes = BTreeMap::new();
-        let silent = tokio::select! {
-            biased;
-            () = collect(&mut pending, &mut probes) => BTreeSet::new(),
-            silent = self.silent_voters(&others, limit) => silent,
+        let collect = async {
+            while let Some(probe) = pending.next().await {
+                probes.extend(probe);
+            }
         };
-        // The second half of the time is for slow links, so it is not spent on those that carry nothing.
-        let may_answer = |id: &u64| !probes.contains_key(id) && !silent.contains(id);
-        if others.iter().any(may_answer) && request.suspect.is_none_or(|id| !silent.contains(&id)) {
-            collect(&mut pending, &mut probes).await;
+        // The second half of the time is for slow links, so a follower does not spend it on a leader that answers nothing. The leader itself
+        // waits, because a brief fault of one link is not worth a transfer.
+        tokio::select! {
+            biased;
+            () = collect => {}
+            true = self.is_leader_silent(&others, limit) => {}
         }
         Report {
             probes,
@@ -121,21 +120,25 @@ impl LeaderTransfer {
         }
     }
 
-    /// The voters that answer no ping in this time, provided that a majority answers without a pause. Otherwise, this process and the other
-    /// one may only have been paused in turn, as happens on a busy machine.
-    async fn silent_voters(&self, others: &BTreeSet<u64>, time: Duration) -> BTreeSet<u64> {
+    /// Whether the leader answers no ping in this time, while a majority answers without a pause. After a pause, this process and the leader may
+    /// only have been suspended in turn, as happens on a busy machine.
+    async fn is_leader_silent(&self, others: &BTreeSet<u64>, time: Duration) -> bool {
+        let leader = self
+            .0
+            .raft
+            .server_metrics()
+            .borrow_watched()
+            .vote
+            .leader_id
+            .voted_for;
+        let Some(position) = others.iter().position(|id| *id == leader) else {
+            return false;
+        };
         let silences = join_all(others.iter().map(|id| self.longest_silence(*id, time))).await;
         let responsive = silences
             .iter()
             .filter(|silence| **silence <= time / limits::PAUSE_DIVISOR);
-        if responsive.count() < others.len().div_ceil(2) {
-            return BTreeSet::new();
-        }
-        let silent = others
-            .iter()
-            .zip(silences)
-            .filter(|(_, silence)| *silence >= time);
-        silent.map(|(id, _)| *id).collect()
+        silences[position] >= time && responsive.count() >= others.len().div_ceil(2)
     }
 
     /// Pings a voter on a new connection for some time, and returns the longest interval without a response.
@@ -201,14 +204,5 @@ impl LeaderTransfer {
             cluster_id: self.0.cluster_id,
             member_id,
         }
-    }
-}
-
-async fn collect(
-    pending: &mut (impl Stream<Item = Option<(u64, Duration)>> + Unpin),
-    probes: &mut BTreeMap<u64, Duration>,
-) {
-    while let Some(probe) = pending.next().await {
-        probes.extend(probe);
     }
 }

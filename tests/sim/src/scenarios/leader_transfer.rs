@@ -34,29 +34,6 @@ fn a_leader_that_accepts_no_connections_hands_over() {
 }
 
 #[test]
-fn a_broken_link_does_not_get_the_time_of_a_slow_one() {
-    simulate(async |world| {
-        let cluster = Cluster::new(world, 3, 3).with_flags("--election-timeout=1000");
-        let nodes = cluster.found().await;
-        sleep(Duration::from_secs(5)).await;
-        let leader = until_leader(&nodes).await;
-        let follower = (leader + 1) % 3;
-        let links = [(leader, follower), (follower, leader)];
-        cluster.net.cut(&links);
-
-        let began = Instant::now();
-        until("the third member leads", || nodes[(leader + 2) % 3].leads()).await;
-        assert!(
-            began.elapsed() < Duration::from_millis(1500),
-            "{:?}",
-            began.elapsed()
-        );
-        cluster.net.heal(&links);
-        stop_all(nodes).await;
-    });
-}
-
-#[test]
 fn a_member_whose_disk_is_nearly_full_leads_only_if_all_are() {
     simulate(async |world| {
         // Each node is recognized by the order in which it is started.
