@@ -93,6 +93,16 @@ impl Connectivity {
         self.reports.len() == self.voters.len() && self.reports.values().all(is_complete)
     }
 
+    /// Whether the leader's probe of a voter has failed, although that voter has answered the check and has reached the leader. The link then
+    /// carries data in both directions, and the two processes were probably paused in turn.
+    pub(super) fn is_contradictory(&self) -> bool {
+        let Some(own) = self.reports.get(&self.leader) else {
+            return false;
+        };
+        let mut unreached = self.reports.iter().filter(|(id, _)| !own.probes.contains_key(id));
+        unreached.any(|(_, report)| report.reaches(self.leader, self.limit))
+    }
+
     /// The longest round trip to a voter that the leader has reached, and whose report is missing. `None` if no such report is missing.
     pub(super) fn report_delay(&self) -> Option<Duration> {
         let Some(own) = self.reports.get(&self.leader) else {

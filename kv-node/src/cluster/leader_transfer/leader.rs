@@ -135,6 +135,9 @@ impl LeaderTransfer {
                 (result, check) = &mut checking => {
                     tracing::debug!(?result, faulty = ?watchdog.faulty(), "the connectivity check has ended");
                     watchdog.check_ended(result.is_faultless());
+                    if result.is_contradictory() {
+                        watchdog.note_false_alarm();
+                    }
                     latest = Some((result, check, Instant::now()));
                 }
             }

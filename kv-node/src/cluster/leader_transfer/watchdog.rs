@@ -199,7 +199,7 @@ impl Watchdog {
         // At the beginning of a term, voters still report that they missed the previous leader.
         let is_settled = self.now > self.tick * limits::ELECTION;
         if is_faultless && is_settled && self.running == Some(Check::Large) {
-            self.false_alarm = limits::FALSE_ALARM;
+            self.note_false_alarm();
         }
         self.pause = 0;
         self.next = match self.running.take() {
@@ -215,6 +215,11 @@ impl Watchdog {
                 None
             }
         };
+    }
+
+    /// Makes [`Watchdog::confirm`] require a second check for some time.
+    pub(super) fn note_false_alarm(&mut self) {
+        self.false_alarm = limits::FALSE_ALARM;
     }
 
     /// Must be called once for a check that has found a better leader. Returns whether to transfer the leadership.
