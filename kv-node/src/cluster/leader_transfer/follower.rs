@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::atomic::Ordering};
 
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{LeaderTransfer, probes::ProbeRequest, watchdog::Check};
 use crate::consensus::{
@@ -19,14 +19,20 @@ impl LeaderTransfer {
     pub(super) async fn check_leader(&self, heard: &LeaderContact) {
         planted!("useless-leader-stays" => return);
         let deadlines = self.0.network.deadlines();
-        let request = ProbeRequest::of(Check::Small, deadlines.tick());
+        let mut request = ProbeRequest::of(Check::Small, deadlines.tick());
+        let mut busy_until = Instant::now();
         let mut health = self.0.health.subscribe();
         let mut is_distrusted = false;
         while is_distrusted || health.wait_for(|own| own.misses_leader).await.is_ok() {
             let leader = self.0.raft.server_metrics().borrow_watched().vote.leader_id;
             let voters: BTreeSet<u64> = self.0.raft.voter_ids().collect();
             *self.0.unreached.lock() = &voters - &[self.own_id(), leader.voted_for].into();
+            // Pauses on a busy machine look like silence. They also cause false alarms, after which the leader gets the full time.
+            request.suspect = (Instant::now() >= busy_until).then_some(leader.voted_for);
             let report = self.clone().report(request.clone()).await;
+            if report.probes.len() + 1 == voters.len() {
+                busy_until = Instant::now() + deadlines.tick() * limits::FALSE_ALARM;
+            }
             // After a short fault, this node would otherwise help to replace the leader if another follower has one.
             if is_distrusted && report.reaches(leader.voted_for, request.limit) {
                 heard.trust(leader);

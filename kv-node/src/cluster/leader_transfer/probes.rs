@@ -6,8 +6,7 @@ use std::{
     time::Duration,
 };
 
-use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
-use openraft::async_runtime::watch::WatchReceiver;
+use futures::{Stream, StreamExt, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Status;
@@ -34,6 +33,10 @@ pub(super) struct ProbeRequest {
     bytes: usize,
     /// See [`Connectivity::limit`]. Probes go on for up to twice as long.
     pub limit: Duration,
+    /// The probes end after `limit` if this voter answers no packet at all, and a majority has answered quickly. A short pause of either
+    /// process looks the same, so a leader never asks for that.
+    #[serde(skip)]
+    pub suspect: Option<u64>,
 }
 
 impl ProbeRequest {
@@ -47,6 +50,7 @@ impl ProbeRequest {
         ProbeRequest {
             bytes,
             limit: tick * ticks,
+            suspect: None,
         }
     }
 }
@@ -102,17 +106,15 @@ impl LeaderTransfer {
         let mut pending: FuturesUnordered<_> =
             others.iter().map(|id| self.reach(*id, bytes, limit)).collect();
         let mut probes = BTreeMap::new();
-        let collect = async {
-            while let Some(probe) = pending.next().await {
-                probes.extend(probe);
-            }
-        };
-        // The second half of the time is for slow links, so a follower does not spend it on a leader that answers nothing. The leader itself
-        // waits, because a brief fault of one link is not worth a transfer.
+        let _ = timeout(limit / 4, collect(&mut pending, &mut probes)).await;
+        let has_quick_majority = 1 + probes.len() > others.len().div_ceil(2);
+        let suspect = request
+            .suspect
+            .filter(|id| has_quick_majority && !probes.contains_key(id));
         tokio::select! {
             biased;
-            () = collect => {}
-            true = self.is_leader_silent(&others, limit) => {}
+            () = collect(&mut pending, &mut probes) => {}
+            true = self.is_silent(suspect, limit * 3 / 4) => {}
         }
         Report {
             probes,
@@ -120,54 +122,17 @@ impl LeaderTransfer {
         }
     }
 
-    /// Whether the leader answers no ping in this time, while a majority answers without a pause. After a pause, this process and the leader may
-    /// only have been suspended in turn, as happens on a busy machine.
-    async fn is_leader_silent(&self, others: &BTreeSet<u64>, time: Duration) -> bool {
-        let leader = self
-            .0
-            .raft
-            .server_metrics()
-            .borrow_watched()
-            .vote
-            .leader_id
-            .voted_for;
-        let Some(position) = others.iter().position(|id| *id == leader) else {
-            return false;
-        };
-        let silences = join_all(others.iter().map(|id| self.longest_silence(*id, time))).await;
-        let responsive = silences
-            .iter()
-            .filter(|silence| **silence <= time / limits::PAUSE_DIVISOR);
-        silences[position] >= time && responsive.count() >= others.len().div_ceil(2)
-    }
-
-    /// Pings a voter on a new connection for some time, and returns the longest interval without a response.
-    async fn longest_silence(&self, id: u64, time: Duration) -> Duration {
-        let Ok(transport) = self.connect(id) else {
-            return time;
-        };
-        let mut answered = Instant::now();
-        let end = answered + time;
-        let mut longest = Duration::ZERO;
-        let pings = async {
-            while self.receiver(id).probe(transport.clone(), 0).await.is_ok() {
-                longest = longest.max(answered.elapsed());
-                answered = Instant::now();
-                sleep(time / limits::PAUSE_DIVISOR / 4).await;
-            }
-        };
-        let _ = timeout_at(end, pings).await;
-        longest.max(end.saturating_duration_since(answered))
-    }
-
-    fn connect(&self, id: u64) -> Result<Transport, Status> {
-        self.0.network.transport(id, &self.member(id)?, Messages::Any)
+    /// Whether there is a voter, and it does not answer even a single packet on a new connection in this time.
+    async fn is_silent(&self, voter: Option<u64>, time: Duration) -> bool {
+        let Some(id) = voter else { return false };
+        self.reach(id, 0, time / 2).await.is_none()
     }
 
     /// How long it takes until a probe of a voter succeeds on a new connection, within twice the limit.
     async fn reach(&self, id: u64, bytes: usize, limit: Duration) -> Option<(u64, Duration)> {
-        let took = self.probe_through(|| self.connect(id), id, bytes, limit).await?;
-        if took <= limit {
+        let connect = || self.0.network.transport(id, &self.member(id)?, Messages::Any);
+        let took = self.probe_through(connect, id, bytes, limit).await?;
+        if bytes > 0 && took <= limit {
             self.0.unreached.lock().remove(&id);
         }
         Some((id, took))
@@ -204,5 +169,14 @@ impl LeaderTransfer {
             cluster_id: self.0.cluster_id,
             member_id,
         }
+    }
+}
+
+async fn collect(
+    pending: &mut (impl Stream<Item = Option<(u64, Duration)>> + Unpin),
+    probes: &mut BTreeMap<u64, Duration>,
+) {
+    while let Some(probe) = pending.next().await {
+        probes.extend(probe);
     }
 }

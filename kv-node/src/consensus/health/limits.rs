@@ -130,9 +130,6 @@ pub(crate) const UNAPPLIED_ENTRIES_MAX: u64 = 5000;
 
 // The remaining limits filter out noise, and are too detailed for the manual.
 
-/// A voter has paused if it has answered no ping for the limit of a probe, divided by this number.
-pub(crate) const PAUSE_DIVISOR: u32 = 8;
-
 /// A disk is slow after this many long waits, if they exceed the time of its quick writes by [`DISK_SLOW_EXCESS`].
 pub(crate) const DISK_SLOW_WAITS: u32 = 3;
 pub(crate) const DISK_SLOW_EXCESS: Duration = Duration::from_secs(2);
