@@ -30,7 +30,8 @@ pub(crate) struct Args {
 
 /// Sends one request, and succeeds if the status is 2xx. Prints the response, for `docker inspect`.
 pub(crate) async fn run(args: Args) -> ExitCode {
-    let (url, within) = (args.url.clone(), Duration::from_secs(args.timeout));
+    let url = args.url.clone();
+    let within = Duration::from_secs(args.timeout);
     let answer = match tls(args) {
         Ok(tls) => get(&url, tls, within).await,
         Err(error) => Err(error),

@@ -101,7 +101,8 @@ fn rows(service: &Service) -> Vec<[String; 6]> {
         rows.push([&service.name, "(reserved)", "", &paths, "", ""].map(str::to_owned));
     }
     for instance in &service.instances {
-        let (name, paths) = (service.name.as_str(), paths(instance.paths.iter()));
+        let name = service.name.as_str();
+        let paths = paths(instance.paths.iter());
         let health = if instance.healthy { "up" } else { "down" };
         rows.push(
             [

@@ -21,7 +21,8 @@ pub(crate) struct Usage(pub(crate) anyhow::Error);
 /// Prints clap's error message, or the help that was requested, and ends the process.
 pub(crate) fn exit(command: &Command, error: &clap::Error) -> ! {
     // clap repeats what it refuses, which may be a key or a URL with a password.
-    let (text, hidden) = (error.to_string(), hide(&error.to_string()));
+    let text = error.to_string();
+    let hidden = hide(&error.to_string());
     match error.use_stderr() && hidden != text {
         true => write_stderr(&format!("{}\n", hidden.trim_end())),
         false => drop(error.print()),
@@ -67,7 +68,8 @@ fn origins(command: &Command, text: &str) -> String {
 
 fn lines(command: &Command, text: &str, given: &[String], is_set: impl Fn(&str) -> bool) -> String {
     let flags = command.get_arguments().filter_map(|arg| {
-        let (long, variable) = (arg.get_long()?, arg.get_env()?.to_str()?);
+        let long = arg.get_long()?;
+        let variable = arg.get_env()?.to_str()?;
         let flag = format!("--{long}");
         let is_given = given
             .iter()

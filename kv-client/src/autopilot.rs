@@ -266,7 +266,8 @@ pub(crate) async fn begin(
         SendError::Broken(cause) if was_no_grpc(cause) => unknown_call(),
         _ => Status::from_error(Box::new(error)),
     })?;
-    let (status, response) = (response.status(), response.map(Body::new));
+    let status = response.status();
+    let response = response.map(Body::new);
     match status.is_success() {
         true => Ok(response),
         false => Err(refusal(status, &whole(response.into_body()).await?)),

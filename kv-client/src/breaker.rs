@@ -177,7 +177,8 @@ mod tests {
 
     #[test]
     fn failures_must_be_in_a_row() {
-        let (mut breaker, t) = (Breaker::new(BreakerRules::default()), Instant::now());
+        let mut breaker = Breaker::new(BreakerRules::default());
+        let t = Instant::now();
         for _ in 0..3 {
             for _ in 0..4 {
                 breaker.failed(t);
@@ -189,7 +190,8 @@ mod tests {
 
     #[test]
     fn pauses_double_until_the_server_has_recovered_for_a_while() {
-        let (mut breaker, mut now) = (Breaker::new(BreakerRules::default()), Instant::now());
+        let mut breaker = Breaker::new(BreakerRules::default());
+        let mut now = Instant::now();
         breaker.open(now);
         let mut pauses = Vec::new();
         for _ in 0..7 {
@@ -209,7 +211,8 @@ mod tests {
 
     #[test]
     fn late_failures_do_not_lengthen_a_pause() {
-        let (mut breaker, t) = (Breaker::new(BreakerRules::default()), Instant::now());
+        let mut breaker = Breaker::new(BreakerRules::default());
+        let t = Instant::now();
         breaker.open(t);
         for ms in 0..20 {
             breaker.failed(after(t, ms));
@@ -219,7 +222,8 @@ mod tests {
 
     #[test]
     fn a_trial_without_an_outcome_does_not_block_the_next_one_for_ever() {
-        let (mut breaker, t) = (Breaker::new(BreakerRules::default()), Instant::now());
+        let mut breaker = Breaker::new(BreakerRules::default());
+        let t = Instant::now();
         breaker.open(t);
         assert!(breaker.admits(after(t, 1000)));
         assert!(!breaker.admits(after(t, 5999)));

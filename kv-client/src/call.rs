@@ -32,7 +32,8 @@ impl Encoded {
     }
 
     pub(crate) async fn send(self, channel: Channel) -> Result<Bytes, Status> {
-        let (bytes, bytes_max) = (self.message.len(), channel.options.request_bytes_max);
+        let bytes = self.message.len();
+        let bytes_max = channel.options.request_bytes_max;
         if bytes > bytes_max {
             let why = format!("the request has {bytes} bytes, but --max-request-bytes is {bytes_max}");
             return Err(Status::resource_exhausted(why));

@@ -178,7 +178,8 @@ impl Observe {
 
     /// Reads the candidates, and starts to watch from that revision.
     async fn begin(&mut self) -> Result<(), Error> {
-        let (key, range_end) = (self.prefix.clone(), prefix_end(&self.prefix));
+        let key = self.prefix.clone();
+        let range_end = prefix_end(&self.prefix);
         let request = RangeRequest {
             key: key.clone(),
             range_end: range_end.clone(),

@@ -210,7 +210,8 @@ where
     Fut: Future<Output = Result<T, Status>>,
 {
     let started = Instant::now();
-    let (mut is_redialled, mut is_signed_again) = (false, false);
+    let mut is_redialled = false;
+    let mut is_signed_again = false;
     let failure = loop {
         let channel = match channel(pool, connection, deadline).await {
             Ok(channel) => channel,

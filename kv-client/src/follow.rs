@@ -68,7 +68,8 @@ impl Follow {
     }
 
     async fn list(&mut self) -> Result<Followed, Error> {
-        let (key, range_end) = (self.prefix.clone(), prefix_end(&self.prefix));
+        let key = self.prefix.clone();
+        let range_end = prefix_end(&self.prefix);
         let request = RangeRequest {
             key: key.clone(),
             range_end: range_end.clone(),

@@ -272,7 +272,8 @@ mod tests {
     async fn a_lease_that_cannot_be_renewed_is_lost_in_time() {
         // The system never assigns this port automatically, so nothing listens there.
         let client = Client::new(Config::new(["127.0.0.1:1"])).unwrap();
-        let (ttl, asked) = (Duration::from_secs(2), Instant::now());
+        let ttl = Duration::from_secs(2);
+        let asked = Instant::now();
         let lease = Lease::spawn(client, 7, Renewal::new(2, None), asked);
         assert_eq!(lease.lost().await, LeaseLoss::Unconfirmed);
         let after = asked.elapsed();

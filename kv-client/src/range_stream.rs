@@ -15,7 +15,8 @@ pub async fn range_streamed(client: &Client, request: RangeRequest) -> Result<Ra
 }
 
 async fn merged(channel: Channel, request: RangeRequest) -> Result<RangeResponse, Status> {
-    let (origin, bytes_max) = (channel.origin.clone(), channel.options.range_bytes_max);
+    let origin = channel.origin.clone();
+    let bytes_max = channel.options.range_bytes_max;
     let mut service = KvClient::with_origin(channel, origin).max_decoding_message_size(bytes_max);
     let needs_leader = !request.serializable;
     let response = service.range_stream(with_leader(request, needs_leader)).await?;

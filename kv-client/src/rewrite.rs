@@ -152,7 +152,8 @@ impl Client {
     /// # Errors
     /// Those of [`Client::range`].
     pub async fn export(&self, prefix: &[u8], revision: i64) -> Result<Export, Error> {
-        let (mut dump, mut leased) = (Dump::default(), 0);
+        let mut dump = Dump::default();
+        let mut leased = 0;
         let mut pages = Pages::new(self, prefix, revision);
         while let Some(page) = pages.next().await? {
             dump.revision = page.header.map(|header| header.revision);

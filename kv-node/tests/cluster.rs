@@ -375,7 +375,8 @@ async fn a_data_directory_in_the_wrong_place_is_refused() {
     // A data directory of another cluster, which was created at the address of a member of this one.
     nodes.pop().unwrap().stop().await;
     let mut stranger = Machine::new(root.path(), "stranger");
-    (stranger.peer, stranger.client) = (machines[2].peer.clone(), machines[2].client.clone());
+    stranger.peer = machines[2].peer.clone();
+    stranger.client = machines[2].client.clone();
     let alone: BTreeMap<_, _> = [("n2".to_owned(), vec![format!("http://{}", stranger.peer)])].into();
     let list = Bootstrap::Static {
         members: alone,

@@ -277,7 +277,8 @@ fn page(row: &Row) -> String {
     } else {
         "It is safe to try again."
     };
-    let (code, text) = (row.http.as_u16(), row.text);
+    let code = row.http.as_u16();
+    let text = row.text;
     format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
          <meta name=\"viewport\" content=\"width=device-width\"><title>{title}</title></head>\n\

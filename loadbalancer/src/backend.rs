@@ -295,7 +295,8 @@ impl Backend {
         if !check.good {
             self.counters.checks_failed.fetch_add(1, Relaxed);
         }
-        let (good, text) = (check.good, check.text.clone());
+        let good = check.good;
+        let text = check.text.clone();
         *self.last_check.lock() = Some(check);
         let changed = self.judge(|health, now| health.checked(good, now));
         if self.is_silent.load(Relaxed) && self.state().0 == State::Down {

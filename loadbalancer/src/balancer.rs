@@ -116,7 +116,8 @@ impl Settings {
         };
         own.extend(redirect.iter().map(|((_, addr), _)| *addr));
 
-        let (stop_clients, stop) = (CancellationToken::new(), CancellationToken::new());
+        let stop_clients = CancellationToken::new();
+        let stop = CancellationToken::new();
         let search = Search {
             settings: Arc::new(self),
             own,

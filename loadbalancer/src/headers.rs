@@ -245,7 +245,9 @@ impl Forwarded<'_> {
     fn url(self, scheme: Scheme, host: &HeaderValue) -> Uri {
         let host = Authority::try_from(host.as_bytes()).or_else(|_| self.backend.to_string().try_into());
         let mut url = http::uri::Parts::default();
-        (url.scheme, url.authority, url.path_and_query) = (Some(scheme), host.ok(), Some(self.path()));
+        url.scheme = Some(scheme);
+        url.authority = host.ok();
+        url.path_and_query = Some(self.path());
         Uri::from_parts(url).unwrap_or_default()
     }
 

@@ -85,7 +85,8 @@ pub(crate) fn below<'a, T>(
     path: &Path,
 ) -> impl Iterator<Item = &'a Path> + use<'a, T> {
     // '0' follows '/'.
-    let (first, end) = (format!("{}/", path.0), format!("{}0", path.0));
+    let first = format!("{}/", path.0);
+    let end = format!("{}0", path.0);
     map.range::<str, _>((Bound::Included(&*first), Bound::Excluded(&*end)))
         .map(|(path, _)| path)
 }

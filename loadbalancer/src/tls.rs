@@ -73,7 +73,8 @@ impl TlsArgs {
     /// # Errors
     /// If a file cannot be used.
     pub(crate) fn listeners(&self) -> Result<[Option<ServerTls>; 2], TlsError> {
-        let (cert, key) = (self.cert_file.as_ref(), self.key_file.as_ref());
+        let cert = self.cert_file.as_ref();
+        let key = self.key_file.as_ref();
         let files = ServerFiles::of_flags(LISTEN, cert, key, self.trusted_ca_file.as_ref(), false)?;
         let Some(files) = files else {
             return Ok([None, None]);

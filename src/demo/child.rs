@@ -183,7 +183,8 @@ impl Supervisor {
     /// Watches a running child. Returns `None` once it was stopped on request.
     async fn watch(&mut self, mut running: Running, log_from: u64, started: Instant) -> Option<End> {
         self.report(What::Started { pid: running.id() }).await;
-        let (mut was_ready, mut is_killed) = (false, false);
+        let mut was_ready = false;
+        let mut is_killed = false;
         loop {
             tokio::select! {
                 Some(order) = self.orders.recv() => {

@@ -362,7 +362,8 @@ impl Demo {
     /// Prints the children's events. Returns only if there is an error.
     async fn watch(&mut self) -> anyhow::Result<()> {
         report::starting(&self.children, &self.data);
-        let (late, deadline) = (self.started + LATE_AFTER, self.started + READY_WITHIN);
+        let late = self.started + LATE_AFTER;
+        let deadline = self.started + READY_WITHIN;
         if let Ok(ready) = timeout_at(late.into(), self.until_ready()).await {
             ready?;
         } else {

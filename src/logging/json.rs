@@ -39,7 +39,8 @@ where
             _ => "debug",
         };
         let ts = DateTime::<Utc>::from(SystemTime::now()).to_rfc3339_opts(SecondsFormat::Micros, true);
-        let (caller, msg) = (Value::from(fields.caller()), &fields.message);
+        let caller = Value::from(fields.caller());
+        let msg = &fields.message;
         write!(
             out,
             r#"{{"level":"{level}","ts":"{ts}","caller":{caller},"msg":{msg}"#

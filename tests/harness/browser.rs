@@ -223,7 +223,8 @@ impl Listener {
     fn heard(&mut self) -> Option<Vec<String>> {
         let (_, text) = self.open.as_mut()?;
         while let Some((event, rest)) = text.split_once("\n\n") {
-            let (event, rest) = (event.to_owned(), rest.to_owned());
+            let event = event.to_owned();
+            let rest = rest.to_owned();
             *text = rest;
             let values = |field: &str| {
                 let lines = event.lines().filter_map(|line| line.split_once(": "));

@@ -98,7 +98,8 @@ async fn returns_the_value(url: &str, (line, body): &(String, Value), patience: 
     };
     // Within a longer text in base64, the value can begin at three offsets.
     let shifted = (0..3).map(|offset| STANDARD.encode(&SECRET[offset..offset + 9]));
-    let (forms, mut seen) = (Vec::from_iter(shifted.chain([SECRET.to_owned()])), String::new());
+    let forms = Vec::from_iter(shifted.chain([SECRET.to_owned()]));
+    let mut seen = String::new();
     while let Ok(Some(chunk)) = response.chunk().await {
         seen += &String::from_utf8_lossy(&chunk);
         if forms.iter().any(|form| seen.contains(form)) {
@@ -132,7 +133,8 @@ async fn every_value_that_leaves_a_node_is_covered_by_a_line() {
         "--max-txn-ops=256".to_owned(),
     ];
     let node = Launcher::new(1).in_dir(dir.path()).flags(flags).start().await;
-    let (url, http) = (node.endpoints(), reqwest::Client::new());
+    let url = node.endpoints();
+    let http = reqwest::Client::new();
     let document = http
         .get(format!("{url}/openapi.json"))
         .send()

@@ -52,7 +52,8 @@ fn with_autocrlf_scripts_start_and_fixtures_keep_their_bytes() {
     let Some(dir) = repository(&files) else {
         return;
     };
-    let (fixture, bytes) = ("tests/fuzzing/fuzz/corpus/rest/mixed", "one\r\ntwo\n");
+    let fixture = "tests/fuzzing/fuzz/corpus/rest/mixed";
+    let bytes = "one\r\ntwo\n";
     fs::create_dir_all(dir.path().join(fixture).parent().unwrap()).unwrap();
     fs::write(dir.path().join(fixture), bytes).unwrap();
     git(dir.path(), "add .");

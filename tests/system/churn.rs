@@ -169,8 +169,10 @@ impl Load {
             Default::default();
         let stop = Arc::new(AtomicBool::new(false));
         let writer = {
-            let (gate, written, longest, stop) =
-                (gate.clone(), written.clone(), longest.clone(), stop.clone());
+            let gate = gate.clone();
+            let written = written.clone();
+            let longest = longest.clone();
+            let stop = stop.clone();
             tokio::spawn(async move {
                 while !stop.load(Ordering::Relaxed) {
                     let _going = gate.lock().await;
@@ -261,7 +263,8 @@ async fn members_come_and_go_under_load() {
     }
     for (change, mut gaps) in gaps {
         gaps.sort();
-        let (median, longest) = (gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
+        let median = gaps[gaps.len() / 2];
+        let longest = gaps[gaps.len() - 1];
         println!(
             "{change:?}: {} times, time without a write: median {median:?}, maximum {longest:?}",
             gaps.len()

@@ -486,7 +486,8 @@ async fn keys_can_be_browsed_and_changed() {
         return;
     }
     let console = Console::open(false).await;
-    let (browser, client) = (&console.browser, console.client());
+    let browser = &console.browser;
+    let client = console.client();
     let put = |key: String, value: String| PutRequest {
         key: key.into(),
         value: value.into(),
@@ -678,7 +679,8 @@ async fn a_deleted_folder_and_an_old_value_can_be_restored() {
         return;
     }
     let console = Console::open(false).await;
-    let (browser, client) = (&console.browser, console.client());
+    let browser = &console.browser;
+    let client = console.client();
     write_folders(&client, 300).await;
     let all = DeleteRangeRequest {
         key: "many/".into(),
@@ -725,7 +727,8 @@ async fn enable_users(client: &Client, administrators: &[&str], others: &[&str])
         client.user_add(add).await.unwrap();
     }
     for name in administrators {
-        let (user, role) = ((*name).to_owned(), "root".to_owned());
+        let user = (*name).to_owned();
+        let role = "root".to_owned();
         client
             .user_grant_role(AuthUserGrantRoleRequest { user, role })
             .await
@@ -850,7 +853,8 @@ async fn tables_have_a_search_and_menus() {
         return;
     }
     let console = Console::open(false).await;
-    let (browser, client) = (&console.browser, console.client());
+    let browser = &console.browser;
+    let client = console.client();
     for number in 0..120 {
         let name = format!("team-{number:03}");
         client.role_add(AuthRoleAddRequest { name }).await.unwrap();
@@ -888,7 +892,8 @@ async fn buttons_and_problems_come_with_commands() {
         return;
     }
     let console = Console::open(false).await;
-    let (browser, client) = (&console.browser, console.client());
+    let browser = &console.browser;
+    let client = console.client();
     // The second one has no name, like all clients that wait for a lock.
     for name in ["worker-7", ""] {
         let lease = client.lease_grant(600, 0).await.unwrap().id;
@@ -900,7 +905,8 @@ async fn buttons_and_problems_come_with_commands() {
         };
         client.put(request).await.unwrap();
     }
-    let (name, password) = ("ann's".to_owned(), "secret".to_owned());
+    let name = "ann's".to_owned();
+    let password = "secret".to_owned();
     let add = AuthUserAddRequest {
         name,
         password,

@@ -206,7 +206,8 @@ async fn restrict(client: &Client) {
             ..AuthUserAddRequest::default()
         };
         client.user_add(user).await.unwrap();
-        let (user, role) = (name.into(), name.into());
+        let user = name.into();
+        let role = name.into();
         let grant = AuthUserGrantRoleRequest { user, role };
         client.user_grant_role(grant).await.unwrap();
     }

@@ -39,7 +39,8 @@ fn run(command: &mut Command) -> String {
         stdout,
         stderr,
     } = command.output().unwrap();
-    let (stdout, stderr) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
+    let stdout = String::from_utf8_lossy(&stdout);
+    let stderr = String::from_utf8_lossy(&stderr);
     assert!(
         status.success(),
         "{command:?} ended with {status}:\n{stdout}\n{stderr}"
@@ -176,7 +177,8 @@ impl Project {
     /// Tests ask for them all the time. Docker answers at once, while Compose may need a second of CPU time.
     fn containers(&self, service: &str) -> Vec<String> {
         let label = |name: &str, value: &str| format!("label=com.docker.compose.{name}={value}");
-        let (project, service) = (label("project", &self.name), label("service", service));
+        let project = label("project", &self.name);
+        let service = label("service", service);
         let filter = ["--filter", &project, "--filter", &service];
         let ids = docker(&[&["ps", "--all", "--quiet", "--no-trunc"], &filter[..]].concat());
         ids.lines().map(str::to_owned).collect()
@@ -748,7 +750,8 @@ fn one_service_builds_the_image() {
 #[test]
 fn the_builder_stage_gets_every_crate() {
     let read = |file| std::fs::read_to_string(Path::new(ROOT).join(file)).unwrap();
-    let (workspace, context) = (read("Cargo.toml"), read(".dockerignore"));
+    let workspace = read("Cargo.toml");
+    let context = read(".dockerignore");
     let members = workspace
         .lines()
         .find_map(|line| line.strip_prefix("members = ["))

@@ -141,10 +141,8 @@ async fn servers_go_on_when_their_log_cannot_be_written() {
 async fn a_node_whose_store_takes_no_more_ends_with_an_error() {
     let mut system = System::start(1).await;
     // This connection is made while the node can still accept one.
-    let (http, url) = (
-        reqwest::Client::builder().no_proxy().build().unwrap(),
-        system.cluster.urls().remove(0),
-    );
+    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let url = system.cluster.urls().remove(0);
     let put = async |value: Vec<u8>| {
         http.put(format!("{url}/v1/kv/a"))
             .body(value)

@@ -64,12 +64,11 @@ impl Person<'_> {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_user_deletes_a_prefix_and_another_finds_out_who_and_undoes_it() {
     let system = System::start(3).await;
-    let (balancer, nodes) = (system.kv_address(), system.cluster.urls());
-    let (root, ada, bob) = (
-        Person(&balancer, "root"),
-        Person(&balancer, "ada"),
-        Person(&balancer, "bob"),
-    );
+    let balancer = system.kv_address();
+    let nodes = system.cluster.urls();
+    let root = Person(&balancer, "root");
+    let ada = Person(&balancer, "ada");
+    let bob = Person(&balancer, "bob");
     let dir = tempfile::tempdir().unwrap();
     let keys: Vec<Value> = (0..1_000)
         .map(|n| json!({"key": format!("app/{n:03}"), "value": "1"}))
@@ -101,7 +100,8 @@ async fn one_user_deletes_a_prefix_and_another_finds_out_who_and_undoes_it() {
         .lines()
         .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
         .collect();
-    let (revision, time) = (&seen[1]["revision"], seen[1]["time"].as_str().unwrap());
+    let revision = &seen[1]["revision"];
+    let time = seen[1]["time"].as_str().unwrap();
     let row = format!("{revision} {time} bob from 127.0.0.1 through 127.0.0.1 updated app/007");
     assert_eq!(lines[3..6], [&row, "- 1", "+ 2"], "{shown}");
     assert!(
@@ -126,7 +126,8 @@ async fn one_user_deletes_a_prefix_and_another_finds_out_who_and_undoes_it() {
     for node in &nodes {
         assert_eq!(Person(node, "root").history("app/ --prefix"), whole);
     }
-    let (backup, restored) = (dir.path().join("backup"), dir.path().join("n1"));
+    let backup = dir.path().join("backup");
+    let restored = dir.path().join("n1");
     root.run(&format!("snapshot save {}", backup.display()));
     anybody.run(&format!(
         "snapshot restore {} --data-dir {}",
@@ -184,7 +185,8 @@ async fn the_audit_log_has_changes_and_refusals_but_no_secrets() {
         .start()
         .await;
     let url = node.endpoints();
-    let (root, ada) = (Person(&url, "root"), Person(&url, "ada"));
+    let root = Person(&url, "root");
+    let ada = Person(&url, "ada");
     Person(&url, "").add_users();
     ada.run("put app/a secret");
     ada.run("get app/a");

@@ -112,10 +112,8 @@ async fn a_unit_with_variables_and_a_notification() {
     let manager = UnixDatagram::bind(dir.path().join("notify")).unwrap();
     manager.set_read_timeout(Some(WITHIN)).unwrap();
     let port = free_ports(2);
-    let (client, peer) = (
-        format!("http://127.0.0.1:{port}"),
-        format!("http://127.0.0.1:{}", port + 1),
-    );
+    let client = format!("http://127.0.0.1:{port}");
+    let peer = format!("http://127.0.0.1:{}", port + 1);
     let script = format!(
         "export ETCD_NAME=debian ETCD_DATA_DIR=data ETCD_LISTEN_CLIENT_URLS={client} ETCD_ADVERTISE_CLIENT_URLS={client} \
          ETCD_LISTEN_PEER_URLS={peer} ETCD_INITIAL_ADVERTISE_PEER_URLS={peer} ETCD_INITIAL_CLUSTER=debian={peer} \
@@ -144,7 +142,8 @@ async fn a_unit_with_variables_and_a_notification() {
 async fn a_notification_reaches_an_abstract_socket() {
     use std::os::{linux::net::SocketAddrExt, unix::net::SocketAddr};
 
-    let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(2));
+    let dir = tempfile::tempdir().unwrap();
+    let port = free_ports(2);
     let name = format!("quorate-test-{port}");
     let manager = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
     manager.set_read_timeout(Some(WITHIN)).unwrap();
@@ -214,7 +213,8 @@ async fn the_variables_of_bitnamis_chart() {
     let url = |at| format!("http://127.0.0.1:{}", port + at);
     let cluster = format!("etcd-0={},etcd-1={},etcd-2={}", url(3), url(4), url(5));
     let mut members = [0, 1, 2].map(|at| {
-        let (client, peer) = (url(at), url(3 + at));
+        let client = url(at);
+        let peer = url(3 + at);
         let script = format!(
             "export ETCD_ON_K8S=yes ETCD_START_FROM_SNAPSHOT=no ETCD_CLUSTER_DOMAIN=etcd-headless.default.svc.cluster.local \
              ETCD_NAME=etcd-{at} ETCD_DATA_DIR=data-{at} ETCD_LOG_LEVEL=info \
@@ -238,7 +238,8 @@ async fn the_variables_of_bitnamis_chart() {
     );
     // Its container then creates the user root, whose tokens are signed with the key.
     let client = format!("{} --endpoints", env!("CARGO_BIN_EXE_quorate"));
-    let (first, second) = (url(0), url(1));
+    let first = url(0);
+    let second = url(1);
     let script = format!(
         "{client} {first} user add root:secret && {client} {first} user grant-role root root && {client} {first} auth enable && \
          {client} {second} --user root:secret put greeting hello"

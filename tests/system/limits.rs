@@ -205,7 +205,8 @@ async fn what_clients_leave_unfinished_costs_a_node_little() {
         start_revision: 1,
         ..Default::default()
     };
-    let (mut last, mut received) = (client.watch(all).await.unwrap(), 0);
+    let mut last = client.watch(all).await.unwrap();
+    let mut received = 0;
     while received < VALUES {
         if let WatchItem::Events { events, .. } = last.next().await.unwrap().unwrap() {
             received += events.len();
@@ -234,7 +235,8 @@ async fn what_clients_leave_unfinished_costs_a_node_little() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn silent_connections_leave_files_for_log_and_store() {
     let dir = tempfile::tempdir().unwrap();
-    let (clients, peers) = (free_ports(2), free_ports(2) + 1);
+    let clients = free_ports(2);
+    let peers = free_ports(2) + 1;
     let url = |port: u16| format!("http://127.0.0.1:{port}");
     let args = [
         "-c",

@@ -92,7 +92,8 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
     }
     let (etcd, new) = tokio::join!(Target::etcd(1), Target::nodes(3));
     let etcd = fill(etcd).await;
-    let (old_client, new_client) = (client(&etcd, "root:secret"), client(&new, "root:secret"));
+    let old_client = client(&etcd, "root:secret");
+    let new_client = client(&new, "root:secret");
     let filled = old_client.range(all(0)).await.unwrap().header.unwrap().revision;
     let is_over = &AtomicBool::new(false);
     let moving = async {
@@ -179,7 +180,8 @@ async fn a_key_that_was_deleted_during_an_interruption_does_not_come_back() {
         return;
     }
     let (etcd, new) = tokio::join!(Target::etcd(1), Target::nodes(1));
-    let (old_client, new_client) = (client(&etcd, "root:secret"), client(&new, "root:secret"));
+    let old_client = client(&etcd, "root:secret");
+    let new_client = client(&new, "root:secret");
     let put = |key: &'static str| PutRequest {
         key: key.into(),
         ..PutRequest::default()

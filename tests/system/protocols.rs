@@ -29,10 +29,8 @@ async fn services_are_reached_in_their_protocols() {
         let args = [name].into_iter().chain(flags.split_whitespace());
         Process::start(name, dir, args.map(str::to_owned).collect())
     };
-    let (asgi, rpc) = (
-        format!("{PROGRAMS}/app.py:app"),
-        format!("{PROGRAMS}/rpc_server.py"),
-    );
+    let asgi = format!("{PROGRAMS}/app.py:app");
+    let rpc = format!("{PROGRAMS}/rpc_server.py");
     let _processes = [
         quorate(
             "balancer",

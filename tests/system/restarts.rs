@@ -97,7 +97,8 @@ fn by_name(url: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_keeps_what_its_flags_no_longer_say() {
     let hosts = Hosts::new(1);
-    let (peer, client) = (by_name(&hosts.peer(0)), by_name(&hosts.client(0)));
+    let peer = by_name(&hosts.peer(0));
+    let client = by_name(&hosts.client(0));
     let flags = format!(
         "--data-dir data --name first --zone east --initial-advertise-peer-urls {peer} --advertise-client-urls {client}"
     );
@@ -148,7 +149,8 @@ impl Hosts {
 
     /// Restores one of `count` members into its default data directory, as etcd's guide does.
     fn restore(&self, i: u16, count: u16) -> String {
-        let (list, peer) = (self.list(count), self.peer(i));
+        let list = self.list(count);
+        let peer = self.peer(i);
         let line = format!(
             "snapshot restore backup.db --name m{i} --initial-cluster {list} --initial-cluster-token new \
              --initial-advertise-peer-urls {peer}"

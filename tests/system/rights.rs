@@ -25,7 +25,9 @@ fn start(name: &str, dir: &Path, words: &[&str]) -> Process {
 
 /// A balancer that initially knows only one node.
 fn balancer(name: &str, seed: &str, ports: &Ports, first: u16, dir: &Path, user: &[&str]) -> Process {
-    let (client, http, stats) = (ports.at(first), ports.at(first + 1), ports.at(first + 2));
+    let client = ports.at(first);
+    let http = ports.at(first + 1);
+    let stats = ports.at(first + 2);
     let words = [
         "balancer",
         "--seed",
@@ -141,7 +143,8 @@ async fn with_authentication_on_each_program_has_its_user() {
     let mut known = balancer("known", node, &ports, 3, cluster.dir(), &user);
     uses(&mut known, &ports.at(5), (3, 0)).await;
 
-    let (listen, endpoint) = (ports.at(6), format!("http://{}", ports.at(3)));
+    let listen = ports.at(6);
+    let endpoint = format!("http://{}", ports.at(3));
     let advertised = format!("http://{listen}");
     let words = [
         "web",

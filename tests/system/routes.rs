@@ -105,11 +105,9 @@ impl Shop {
 async fn services_get_the_requests_for_their_paths() {
     let dir = tempfile::tempdir().unwrap();
     let shop = Shop::start(dir.path());
-    let (storefront, admin, intruder) = (
-        serve("storefront").await,
-        serve("admin").await,
-        serve("intruder").await,
-    );
+    let storefront = serve("storefront").await;
+    let admin = serve("admin").await;
+    let intruder = serve("intruder").await;
     let at = |url: &str, path: &str| format!(r#"{{"address":"{url}","path":"{path}"}}"#);
     shop.announce("services/inner/1", format!(r#"{{"address":"{intruder}"}}"#))
         .await;

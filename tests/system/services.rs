@@ -183,7 +183,8 @@ async fn every_rejection_is_listed_and_logged_once() {
     // Once this has arrived, so has everything before it.
     shop.put("last/1", json!({"address": url, "path": "/last"})).await;
     shop.checks("last", "up", "").await;
-    let (rejected, log) = (listed(9).await, shop.balancer.log());
+    let rejected = listed(9).await;
+    let log = shop.balancer.log();
     for (service, _, reason) in &mistakes {
         let mut causes = rejected["causes"].as_array().unwrap().iter();
         let cause = causes.find(|cause| cause["service"] == *service).unwrap();
@@ -208,7 +209,8 @@ async fn the_page_has_a_live_row_for_each_service() {
     }
     let dir = tempfile::tempdir().unwrap();
     let shop = Shop::start(dir.path());
-    let (first, second) = (serve("1").await, serve("2").await);
+    let first = serve("1").await;
+    let second = serve("2").await;
     let instance = |url: &str, name: &str| json!({"address": url, "path": ["/", "/cart"], "name": name});
     shop.put("shop/a", instance(&first, "storefront-1")).await;
     shop.answers("/", 200, "1").await;

@@ -201,7 +201,8 @@ async fn a_self_signed_certificate_will_do_for_everybody() {
 async fn behind_the_balancer(dir: &Path, node: u16) {
     let port = free_ports(4);
     let file = |name: &str| dir.join(name).display().to_string();
-    let (cert, key) = (file("cert.pem"), file("key.pem"));
+    let cert = file("cert.pem");
+    let key = file("key.pem");
     let start = |name: &str, line: String| {
         let words = line.split_whitespace().map(str::to_owned);
         Process::start(name, dir, words.collect())

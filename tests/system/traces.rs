@@ -201,7 +201,8 @@ impl Server {
     }
 
     async fn start(variables: &[&str], flags: impl Fn(u16) -> String) -> Server {
-        let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(3));
+        let dir = tempfile::tempdir().unwrap();
+        let port = free_ports(3);
         let mut words: Vec<String> = variables.iter().map(|&variable| variable.to_owned()).collect();
         words.push(env!("CARGO_BIN_EXE_quorate").to_owned());
         words.extend(flags(port).split(' ').map(|word| match word {

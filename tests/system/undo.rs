@@ -157,7 +157,8 @@ async fn what_the_quota_cannot_hold_twice_is_exported_and_imported() {
         .start()
         .await;
     fill(&source).await;
-    let (expected, file) = (keys(&source).await, source.dir().join("app.json"));
+    let expected = keys(&source).await;
+    let file = source.dir().join("app.json");
     let mistake = json_of(&source, "del app/ --prefix")["header"]["revision"]
         .as_i64()
         .unwrap();

@@ -142,7 +142,8 @@ async fn serve(args: Args, shutdown: BoxFuture<'_, ()>) -> Result<(), RunError> 
             paths: Vec::new(),
             timeout: None,
         };
-        let (client, stop) = (client.clone(), stop.clone());
+        let client = client.clone();
+        let stop = stop.clone();
         tokio::spawn(async move { instance.announce(client, SERVICE, stop.cancelled()).await })
     });
     let names = Arc::new(Names::default());

@@ -132,7 +132,8 @@ impl Cursor {
     pub(crate) fn decode(text: &str) -> Result<Cursor, BadCursor> {
         let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| BadCursor)?;
         let bytes: [u8; 25] = bytes.try_into().map_err(|_| BadCursor)?;
-        let (mut unix_ms, mut id) = ([0; 8], [0; 16]);
+        let mut unix_ms = [0; 8];
+        let mut id = [0; 16];
         unix_ms.copy_from_slice(&bytes[1..9]);
         id.copy_from_slice(&bytes[9..]);
         let position = Position {

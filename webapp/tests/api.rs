@@ -98,7 +98,8 @@ async fn of_many_at_once_exactly_one_wins() {
     let spellings = ["ada", "ADA", "Ada", "aDa"];
     let mut tasks = tokio::task::JoinSet::new();
     for n in 0..40 {
-        let (web, name) = (&webs[n % 2], spellings[n % 4]);
+        let web = &webs[n % 2];
+        let name = spellings[n % 4];
         let request = web
             .request(Method::POST, "/api/names")
             .json(&json!({ "name": name }));
@@ -313,7 +314,9 @@ async fn pages_hold_every_name_once_and_read_no_more_than_they_show() {
     let (store, web) = start().await;
     register_many(&web, 50).await;
     store.take_ranges();
-    let (mut seen, mut path, mut times) = (Vec::new(), "/api/names?limit=7".to_owned(), Vec::new());
+    let mut seen = Vec::new();
+    let mut path = "/api/names?limit=7".to_owned();
+    let mut times = Vec::new();
     loop {
         let (status, page) = web.json(&path).await;
         assert_eq!(status, 200, "{page}");

@@ -216,7 +216,8 @@ async fn stuck_registration(
     store: &Store,
     web: &Web,
 ) -> (tokio::task::JoinHandle<(u16, Value)>, Arc<Notify>) {
-    let (begun, go) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+    let begun = Arc::new(Notify::new());
+    let go = Arc::new(Notify::new());
     store.next_txn(Fault::Wait {
         begun: begun.clone(),
         go: go.clone(),

@@ -87,7 +87,9 @@ impl Archive {
         &self,
         timeline: u32,
     ) -> Result<(Vec<BackupInfo>, Vec<ArchiveError>), ArchiveError> {
-        let (folder, mut backups, mut problems) = (format!("{timeline:04}/backup"), Vec::new(), Vec::new());
+        let folder = format!("{timeline:04}/backup");
+        let mut backups = Vec::new();
+        let mut problems = Vec::new();
         let objects = self.list(&folder, "0").await?;
         for object in &objects {
             let name = format!("{folder}/{}", object.location.filename().unwrap_or_default());
@@ -171,7 +173,8 @@ impl Archive {
         let is_encrypted = !self.recipients.is_empty();
         // With an earlier time, a restore could take it for a point before its own revisions.
         let unix_ms = unix_ms.max(head.header.clock.latest_ms);
-        let (timeline, ending) = (head.timeline, if is_encrypted { "db.age" } else { "db" });
+        let timeline = head.timeline;
+        let ending = if is_encrypted { "db.age" } else { "db" };
         // An upload in parts cannot be conditional, so its name is one that no other upload gets, even if the clock stands still.
         let name = format!(
             "{timeline:04}/backup/{:016}-{unix_ms}-{}-{:04x}.{ending}",

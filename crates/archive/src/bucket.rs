@@ -213,7 +213,8 @@ impl Archive {
 
     /// Creates an object. Returns false if it exists.
     pub(crate) async fn create(&self, name: &str, bytes: Bytes) -> Result<bool, ArchiveError> {
-        let (path, size) = (self.path(name), bytes.len());
+        let path = self.path(name);
+        let size = bytes.len();
         match self
             .deadline
             .after_sending(
@@ -405,7 +406,8 @@ impl Archive {
         bytes: u64,
         mut take: impl FnMut(&[u8]) -> std::io::Result<()>,
     ) -> Result<String, ArchiveError> {
-        let (path, mut hasher) = (&self.path(name), blake3::Hasher::new());
+        let path = &self.path(name);
+        let mut hasher = blake3::Hasher::new();
         let part = |start: u64| async move {
             let options = GetOptions::new().with_range(Some(start..bytes.min(start + RANGE_BYTES)));
             self.receive(

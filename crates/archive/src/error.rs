@@ -81,7 +81,8 @@ fn status_in(text: &str) -> Option<StatusCode> {
 
 impl From<object_store::Error> for ArchiveError {
     fn from(error: object_store::Error) -> ArchiveError {
-        let (own, all) = (error.to_string(), with_causes(&error));
+        let own = error.to_string();
+        let all = with_causes(&error);
         let element = |name: &str| Some(own.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
         let answer = element("Code")
             .zip(element("Message"))

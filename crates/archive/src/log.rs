@@ -64,7 +64,9 @@ impl Archive {
         let listed = self.list(&format!("{timeline:04}/log"), &after).await?;
         let objects = listed.iter().filter_map(|meta| {
             let (first, last) = meta.location.filename()?.split_once('-')?;
-            let (first, last, bytes) = (first.parse().ok()?, last.parse().ok()?, meta.size);
+            let first = first.parse().ok()?;
+            let last = last.parse().ok()?;
+            let bytes = meta.size;
             (first <= last).then_some(LogObject { first, last, bytes })
         });
         Ok(objects.collect())
@@ -88,7 +90,8 @@ impl Archive {
     /// [`ArchiveError::Store`], [`ArchiveError::Damaged`].
     pub async fn log_before(&self, timeline: u32, revision: i64) -> Result<LogReader, ArchiveError> {
         let (objects, _) = cover(self.log_objects(timeline, 0).await?);
-        let (mut low, mut high) = (0, objects.len());
+        let mut low = 0;
+        let mut high = objects.len();
         while high - low > 1 {
             let middle = low.midpoint(high);
             match self.log(timeline, objects[middle].first).next().await? {
@@ -161,8 +164,9 @@ impl LogReader {
         if segment.header.sequence != self.next || !is_linked {
             return Err(damaged(UNLINKED));
         }
-        (self.next, self.previous, self.open) =
-            (self.next + 1, Some(segment.hash.clone()), Some((object, rest)));
+        self.next = self.next + 1;
+        self.previous = Some(segment.hash.clone());
+        self.open = Some((object, rest));
         Ok(Some(segment))
     }
 

@@ -95,10 +95,8 @@ impl Archive {
             .ok_or_else(|| self.too_early(timelines))?;
         let mut others = timelines.iter().filter(has_begun);
         if let Some(rival) = others.find(|other| timeline.rivals.contains(&other.number)) {
-            let (one, other) = (
-                rival.number.min(timeline.number),
-                rival.number.max(timeline.number),
-            );
+            let one = rival.number.min(timeline.number);
+            let other = rival.number.max(timeline.number);
             return Err(ArchiveError::NoPoint(format!(
                 "timelines {one} and {other} belong to different lineages that both continued, such as production and a test \
                  restore: choose one with --timeline"
@@ -231,7 +229,8 @@ impl Archive {
         let mut log = self.log_after(timeline.number, &restored.backup);
         log.objects.clone_from(&timeline.objects);
         let later = timeline.objects.iter().filter(|object| object.last > after);
-        let (mut bytes, total) = (0, later.map(|object| object.bytes).sum());
+        let mut bytes = 0;
+        let total = later.map(|object| object.bytes).sum();
         // An archive that is being written has no end.
         let end = timeline.objects.last().map_or(0, |object| object.last);
         for sequence in after + 1..=end {
@@ -358,7 +357,8 @@ impl Restored {
             applied: (self.backup.position.index, 0),
             metadata: self.metadata.entries(),
         };
-        let (mut bytes, mut written) = (0, Ok(()));
+        let mut bytes = 0;
+        let mut written = Ok(());
         etcd::write_with_authors(
             &state,
             || self.records(),

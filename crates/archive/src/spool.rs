@@ -65,7 +65,8 @@ impl<T: Serialize + DeserializeOwned> Spool<T> {
         reason = "the limit is the length of the chunk, which is kept in memory"
     )]
     pub(crate) fn items(&self) -> impl Iterator<Item = io::Result<T>> {
-        let (mut reader, mut bytes) = (FromStart(&self.file, 0), Vec::new());
+        let mut reader = FromStart(&self.file, 0);
+        let mut bytes = Vec::new();
         let mut read = move |length| -> io::Result<Vec<T>> {
             bytes.resize(length, 0);
             reader.read_exact(&mut bytes)?;

@@ -145,7 +145,8 @@ impl Archive {
             let Some(run) = to_merge(&objects) else {
                 return Ok(());
             };
-            let (first, last) = (run[0].first, run[run.len() - 1].last);
+            let first = run[0].first;
+            let last = run[run.len() - 1].last;
             let merged = self.join(timeline, run, from).await?;
             let bytes = merged.len() as u64;
             // If it exists, an earlier leader has merged the same.
@@ -266,7 +267,8 @@ mod tests {
 
     /// The objects after these segments, and the most that there were, if merging runs after every twentieth.
     fn merged(sizes: impl Iterator<Item = u64>) -> (Vec<LogObject>, usize) {
-        let (mut objects, mut most) = (Vec::new(), 0);
+        let mut objects = Vec::new();
+        let mut most = 0;
         for (bytes, first) in sizes.zip(0..) {
             objects.push(LogObject {
                 first,
@@ -276,7 +278,8 @@ mod tests {
             most = most.max(objects.len());
             while let Some(run) = to_merge(&objects).filter(|_| first % 20 == 0) {
                 let bytes = run.iter().map(|object| object.bytes).sum();
-                let (first, last) = (run[0].first, run[run.len() - 1].last);
+                let first = run[0].first;
+                let last = run[run.len() - 1].last;
                 objects.push(LogObject { first, last, bytes });
                 objects = cover(objects).0;
             }

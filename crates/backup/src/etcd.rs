@@ -348,7 +348,8 @@ impl<F: ReadAt> Database<F> {
 
     /// Whether authentication is enabled, and the revision of users and roles.
     fn auth(&self) -> Result<(bool, u64), BackupError> {
-        let (mut is_enabled, mut revision) = (false, 1);
+        let mut is_enabled = false;
+        let mut revision = 1;
         for entry in self.entries("auth") {
             let BucketEntry { key, mut value, .. } = entry?;
             match &key[..] {
@@ -542,7 +543,8 @@ mod tests {
     }
 
     fn file(state: &State, records: &[(Revision, Record)]) -> Vec<u8> {
-        let (mut file, mut last) = (Vec::new(), None);
+        let mut file = Vec::new();
+        let mut last = None;
         let records = || records.iter().cloned().map(Ok::<_, Infallible>);
         write(state, records, &mut |piece, left| {
             file.extend(piece);

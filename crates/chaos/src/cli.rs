@@ -171,7 +171,8 @@ async fn try_run(fault: Kind, args: &Args, shutdown: impl Future<Output = ()>) -
     let seed = args.seed.unwrap_or_else(rand::random);
     let dir = folder(args, started)?;
     let mut cluster = cluster(args, abilities, &dir).await?;
-    let (name, nodes) = (fault.name(), cluster.nodes().len());
+    let name = fault.name();
+    let nodes = cluster.nodes().len();
     outln!("{name} on {nodes} nodes, seed {seed}, in {}", dir.display());
     let schedule = Schedule {
         kind: fault,

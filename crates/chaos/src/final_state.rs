@@ -128,7 +128,8 @@ async fn hashes(cluster: &Cluster, revision: i64) -> anyhow::Result<Vec<Hash>> {
 /// Finds the first revision at which the nodes differ, and describes the keys that each node has there. They must
 /// differ at `last`.
 async fn first_difference(cluster: &Cluster, last: i64) -> anyhow::Result<String> {
-    let (mut equal, mut differs) = (0, last);
+    let mut equal = 0;
+    let mut differs = last;
     while differs - equal > 1 {
         let middle = equal + (differs - equal) / 2;
         // Compacted revisions return an error, and the nodes may agree up to there.

@@ -193,7 +193,8 @@ mod tests {
 
     #[test]
     fn a_pause_is_longer_than_usual_and_lasts_until_the_next_write() {
-        let (pulse, began) = (Pulse::default(), Instant::now());
+        let pulse = Pulse::default();
+        let began = Instant::now();
         let at = |at_ms| began + Duration::from_millis(at_ms);
         let pause_after = |at_ms| {
             pulse.beat(at(at_ms));

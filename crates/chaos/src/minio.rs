@@ -115,7 +115,8 @@ fn owned<const N: usize>(variables: [(&str, &str); N]) -> Vec<(String, String)> 
 }
 
 async fn is_ready(address: &str) -> std::io::Result<bool> {
-    let (mut stream, mut status) = (TcpStream::connect(address).await?, [0; 12]);
+    let mut stream = TcpStream::connect(address).await?;
+    let mut status = [0; 12];
     stream
         .write_all(b"GET /minio/health/cluster HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n")
         .await?;

@@ -84,7 +84,8 @@ async fn observe(
 /// The highest term that any node reports, and the node that claims to lead in it.
 async fn leader(clients: &[(Endpoint, Client)]) -> (u64, Option<String>) {
     let asked = clients.iter().map(|(endpoint, client)| {
-        let (endpoint, client) = (endpoint.clone(), client.clone());
+        let endpoint = endpoint.clone();
+        let client = client.clone();
         tokio::spawn(async move {
             let status = tokio::time::timeout(2 * INTERVAL, client.status(&endpoint.url)).await;
             Some((endpoint.name, status.ok()?.ok()?))

@@ -33,7 +33,8 @@ impl Steadiness {
     /// The measurements of a run; `None` if the run did not keep the machine busy.
     pub(crate) fn of(whose: &str, faults: &[Injected], history: &[Record]) -> Option<Steadiness> {
         let (fault, elections) = faults.iter().find_map(|fault| Some((fault, fault.elections?)))?;
-        let (from_ns, to_ns) = (fault.start_ns, fault.end_ns);
+        let from_ns = fault.start_ns;
+        let to_ns = fault.end_ns;
         let mut took: Vec<f64> = gaps::acknowledged_writes(history)
             .filter(|write| (from_ns..to_ns).contains(&write.end_ns))
             .map(|write| (write.end_ns - write.start_ns) as f64 / 1e6)

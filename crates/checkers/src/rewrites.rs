@@ -118,7 +118,8 @@ fn set(contents: &mut Contents, key: &str, value: Option<&String>) {
 /// The first violation.
 pub fn check(requests: &[(Rewrite, Ending)], writes: &Writes) -> Result<(), String> {
     let model = Model::new(writes);
-    let (mut unexplained, mut unknown): (BTreeSet<u64>, _) = (writes.keys().copied().collect(), Vec::new());
+    let mut unexplained: BTreeSet<u64> = writes.keys().copied().collect();
+    let mut unknown = Vec::new();
     for (rewrite, ending) in requests {
         let is_right = match *ending {
             Ending::Wrote(revision) => model.explains(rewrite, revision) && unexplained.remove(&revision),

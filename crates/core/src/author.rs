@@ -77,7 +77,8 @@ impl Authorship {
 
     /// Encodes up to a group of authorships, in about four bytes each if their authors repeat.
     pub fn encode(all: &[Authorship]) -> Vec<u8> {
-        let (mut authors, mut places) = (Vec::new(), BTreeMap::new());
+        let mut authors = Vec::new();
+        let mut places = BTreeMap::new();
         let mut before = (0, 0);
         let mut steps = Vec::with_capacity(all.len());
         for one in all {
@@ -103,7 +104,8 @@ impl Authorship {
         if steps.len() > Authorship::GROUP_REVISIONS as usize || !authors.iter().all(is_short) {
             return None;
         }
-        let (mut revision, mut unix_ms) = (0_i64, 0_u64);
+        let mut revision = 0_i64;
+        let mut unix_ms = 0_u64;
         let decoded = steps.into_iter().map(|(revisions, elapsed_ms, place)| {
             revision = revision.checked_add(revisions).filter(|_| revisions > 0)?;
             unix_ms = unix_ms.wrapping_add_signed(elapsed_ms);
@@ -274,7 +276,8 @@ mod tests {
     }
 
     fn authors_of(state: &mut State, command: &Command) -> Vec<(i64, u64, Author)> {
-        let (attribution, mut out) = (state.attribute(command), Vec::new());
+        let attribution = state.attribute(command);
+        let mut out = Vec::new();
         let outcome = state.apply(&Nothing, command, &mut Effects::default()).unwrap();
         if let Some(origin) = command.origin() {
             attribution.finish(origin, &outcome, &mut out);

@@ -205,7 +205,8 @@ impl Changes {
         mut own: SharedMetadata,
         secret: Secret,
     ) -> Result<(Copied, Vec<Authorship>), UnreadableMetadata> {
-        let (leases, auth) = (own.leases(), own.auth(secret));
+        let leases = own.leases();
+        let auth = own.auth(secret);
         own.apply(&self)?;
         let leases_after = own.leases();
         // A standby adds the lease of each key that it copies, even one that has begun and ended within these changes.
@@ -267,7 +268,8 @@ impl SharedMetadata {
             if let Record::Put(kv) = record
                 && kv.lease != 0
             {
-                let (id, term) = (kv.lease, LeaseTerm::new(UNKNOWN_TTL_S, 0));
+                let id = kv.lease;
+                let term = LeaseTerm::new(UNKNOWN_TTL_S, 0);
                 let entry = self.0.entry(MetadataKey::Lease(id).to_bytes());
                 entry.or_insert(MetadataEntry::Lease { id, term });
             }
@@ -385,7 +387,8 @@ mod tests {
             key: entry.key().to_bytes(),
             value: Some(entry.to_bytes()),
         };
-        let (at, command) = (Position::default(), Command::Auth(crate::AuthCommand::Disable));
+        let at = Position::default();
+        let command = Command::Auth(crate::AuthCommand::Disable);
         let steps = [
             MetadataStep::of(at, &command, &[change]).unwrap(),
             MetadataStep::complete(at, vec![entry]),

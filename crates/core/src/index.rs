@@ -185,8 +185,10 @@ impl Index {
         compacted: i64,
         mut dropped: impl FnMut(Revision),
     ) -> Option<Bytes> {
-        let (mut gone, mut next) = (Vec::new(), None);
-        let (mut keys, mut bytes) = (0, 0);
+        let mut gone = Vec::new();
+        let mut next = None;
+        let mut keys = 0;
+        let mut bytes = 0;
         let has_garbage = |census: &Census| census.may_have_garbage(compacted);
         self.keys.tidy(KeyRange::From(from), has_garbage, |key, history| {
             if keys == max_keys {

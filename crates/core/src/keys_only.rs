@@ -71,7 +71,8 @@ impl KeyLookup<'_> {
             return;
         };
         let wanted = &self.wanted[..self.wanted.len().min(SLICE_KEYS)];
-        let (mut keys, mut found) = (Vec::new(), Vec::with_capacity(wanted.len()));
+        let mut keys = Vec::new();
+        let mut found = Vec::with_capacity(wanted.len());
         index.visit(KeyRange::new(&first, &end), self.at, |key, point, is_latest| {
             // The others did not pass the filters.
             if point.revision() == wanted[found.len()] {

@@ -34,7 +34,8 @@ impl LargeRevision {
     /// # Panics
     /// If there are no records.
     pub fn pack(state: &State, records: &[(Revision, Record)]) -> LargeRevision {
-        let (mut pieces, mut rest) = (Vec::new(), records);
+        let mut pieces = Vec::new();
+        let mut rest = records;
         while let [(at, record), ..] = rest {
             let (count, runs) = runs_of(state, rest);
             let piece = match count {
@@ -76,7 +77,9 @@ impl LargeRevision {
 /// How many records from the first on delete existing keys in order, and their runs.
 fn runs_of(state: &State, records: &[(Revision, Record)]) -> (usize, Vec<u64>) {
     let (first_at, first) = &records[0];
-    let (mut count, mut passed, mut runs) = (0, 0, vec![0]);
+    let mut count = 0;
+    let mut passed = 0;
+    let mut runs = vec![0];
     state
         .index
         .visit(KeyRange::From(first.key()), state.revision(), |parts, _, _| {

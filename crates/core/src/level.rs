@@ -131,7 +131,8 @@ mod tests {
 
     /// The whole level, read in parts.
     fn listed(state: &State, prefix: &[u8], limit: usize) -> Vec<LevelEntry> {
-        let (mut entries, mut start) = (Vec::new(), Some(Bytes::copy_from_slice(prefix)));
+        let mut entries = Vec::new();
+        let mut start = Some(Bytes::copy_from_slice(prefix));
         while let Some(from) = start {
             let request = LevelRequest {
                 prefix,

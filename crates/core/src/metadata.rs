@@ -213,7 +213,8 @@ mod tests {
     #[test]
     fn metadata_comes_back_and_only_under_its_key() {
         for entry in [MetadataEntry::Clock { ms: 1 << 50 }, lease(7), lease(-7)] {
-            let (key, value) = (entry.key().to_bytes(), entry.to_bytes());
+            let key = entry.key().to_bytes();
+            let value = entry.to_bytes();
             assert_eq!(MetadataEntry::from_bytes(&key, &value), Ok(entry));
             assert!(MetadataEntry::from_bytes(&MetadataKey::Lease(8).to_bytes(), &value).is_err());
             assert!(MetadataEntry::from_bytes(&key, &value[1..]).is_err());

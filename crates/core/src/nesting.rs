@@ -98,10 +98,8 @@ mod tests {
 
     /// The bytes of `outer` that precede `inner`, which must be at its end.
     fn before(outer: &impl serde::Serialize, inner: &impl serde::Serialize) -> Vec<u8> {
-        let (mut outer, inner) = (
-            options().serialize(outer).unwrap(),
-            options().serialize(inner).unwrap(),
-        );
+        let mut outer = options().serialize(outer).unwrap();
+        let inner = options().serialize(inner).unwrap();
         assert!(outer.ends_with(&inner));
         outer.truncate(outer.len() - inner.len());
         outer
@@ -140,7 +138,8 @@ mod tests {
         let mut levels = 1;
         while let Op::Txn(Txn { mut failure, .. }) = op {
             let Some(inner) = failure.pop() else { break };
-            (op, levels) = (inner, levels + 1);
+            op = inner;
+            levels = levels + 1;
         }
         assert_eq!(levels, NESTING_MAX);
         for levels in [NESTING_MAX, 1 << 20] {

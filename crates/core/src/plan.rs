@@ -55,7 +55,8 @@ impl Plan {
             fetch_bound(range, limit)
         };
         let mut found: Vec<Point> = Vec::new();
-        let (mut count, mut key_bytes) = (0, 0);
+        let mut count = 0;
+        let mut key_bytes = 0;
         if fetch > 0 {
             index.visit(keys, at, |key, point, _| {
                 count += 1;
@@ -158,7 +159,8 @@ impl Plan {
             self.by_value.is_none(),
             "sorting by value needs all values at once"
         );
-        let (mut kvs, mut bytes) = (Vec::new(), 0);
+        let mut kvs = Vec::new();
+        let mut bytes = 0;
         while bytes < bytes_max && !self.is_fetched() {
             let kv = self.next(&look_up, values)?;
             bytes += kv.key.len() + kv.value.len();

@@ -67,7 +67,8 @@ impl Role {
         let Some(source) = source else {
             return Role::Primary;
         };
-        let (of, by) = (source.cluster_id, source.cluster_id);
+        let of = source.cluster_id;
+        let by = source.cluster_id;
         match source.backup_revision {
             _ if source.has_diverged() => Role::Diverged { by },
             encoded if source.awaits_successor() => Role::Fenced {

@@ -71,8 +71,10 @@ impl State {
                 .saturating_mul(32)
                 .min(SLICE_BYTES + 1024),
         );
-        let (mut key, mut previous) = (Vec::new(), Vec::new());
-        let (mut visited, mut next) = (0, None);
+        let mut key = Vec::new();
+        let mut previous = Vec::new();
+        let mut visited = 0;
+        let mut next = None;
         self.index.visit_all(&first, |parts, history| {
             if visited == max_keys || bytes.len() >= SLICE_BYTES {
                 next = Some(parts.to_vec().into());
@@ -154,7 +156,8 @@ impl Decoder {
         bytes: &mut &[u8],
         mut keep: impl FnMut(Revision) -> bool,
     ) -> Result<SavedKey<'_>, SavedKeysError> {
-        let (same, more) = (length(bytes)?, length(bytes)?);
+        let same = length(bytes)?;
+        let more = length(bytes)?;
         let rest = bytes.split_off(..more).ok_or(SavedKeysError::Malformed)?;
         let replaced = self.key.as_deref().unwrap_or_default().get(same..);
         let replaced = replaced
@@ -171,7 +174,8 @@ impl Decoder {
         let mut lease = 0;
         if head % 2 == 1 {
             let (id, rest) = bytes.split_first_chunk().ok_or(SavedKeysError::Malformed)?;
-            (lease, *bytes) = (i64::from_le_bytes(*id), rest);
+            lease = i64::from_le_bytes(*id);
+            *bytes = rest;
         }
         self.points.clear();
         let mut previous = Revision::default();

@@ -65,7 +65,8 @@ impl State {
         let (KeyRange::One(first) | KeyRange::From(first) | KeyRange::Span(first, _)) = keys else {
             return None;
         };
-        let (mut key, mut next) = (Vec::new(), None);
+        let mut key = Vec::new();
+        let mut next = None;
         self.index.visit_all(first, |parts, history| {
             key.clear();
             parts.append_to(&mut key);

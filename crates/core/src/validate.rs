@@ -147,7 +147,8 @@ impl<'a> Written<'a> {
 
     /// Adds a nested transaction. Only one of its branches will run, so both may put the same key.
     fn txn(&mut self, txn: &'a Txn) -> Result<(), Error> {
-        let (success, failure) = (written(&txn.success)?, written(&txn.failure)?);
+        let success = written(&txn.success)?;
+        let failure = written(&txn.failure)?;
         for &key in &success.puts {
             self.put(key)?;
         }

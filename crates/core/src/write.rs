@@ -130,7 +130,8 @@ impl<'a, V: Values> Writer<'a, V> {
         } else {
             None
         };
-        let (mut value, mut lease) = (&put.value, put.lease);
+        let mut value = &put.value;
+        let mut lease = put.lease;
         if keeps {
             let previous = previous.as_ref().ok_or(Error::KeyNotFound)?;
             if put.ignore_value {
@@ -162,7 +163,8 @@ impl<'a, V: Values> Writer<'a, V> {
         } else {
             Vec::new()
         };
-        let (at, before) = (self.next(), self.effects.records.len());
+        let at = self.next();
+        let before = self.effects.records.len();
         let keys = KeyRange::new(&delete.key, &delete.range_end);
         self.state.index.delete(keys, at, |key, at| {
             // Shares the request's bytes if they are the key. Other keys of a range are copied.

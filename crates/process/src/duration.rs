@@ -20,7 +20,8 @@ pub fn parse(text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);
     }
-    let (mut rest, mut nanoseconds) = (text, 0_u64);
+    let mut rest = text;
+    let mut nanoseconds = 0_u64;
     while !rest.is_empty() || text.is_empty() {
         let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
         let (number, after) = rest.split_at(end);

@@ -113,7 +113,8 @@ impl Shared {
     }
 
     fn write(&self, mut output: Output) {
-        let (name, mut is_failing) = (self.name, false);
+        let name = self.name;
+        let mut is_failing = false;
         while let Some((batch, lines)) = self.take() {
             // A failed write may have ended within a line.
             let ended = if is_failing { output.write(b"\n") } else { Ok(()) };

@@ -34,7 +34,8 @@ const MOVED: &[(&str, &str)] = &[
 /// none, but at most `warn` if levels are only given for modules. `warn` is told about words that are probably misspelled levels.
 pub fn normalize(written: &str, default: LevelFilter, warn: &mut dyn FnMut(String)) -> String {
     let mut directives = Vec::new();
-    let (mut has_level, mut has_modules) = (false, false);
+    let mut has_level = false;
+    let mut has_modules = false;
     for text in clean(written)
         .split(',')
         .map(clean)

@@ -59,7 +59,8 @@ mod tests {
 
     #[test]
     fn reserved_ports_are_free_and_given_out_once() {
-        let (one, other) = (reserve(3).unwrap(), reserve(3).unwrap());
+        let one = reserve(3).unwrap();
+        let other = reserve(3).unwrap();
         assert!(one.abs_diff(other) >= 3, "{one} and {other}");
         for port in one..one + 3 {
             TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();

@@ -104,7 +104,8 @@ pub fn shut(dir: &Path, is_own: impl Fn(&str) -> bool) -> io::Result<bool> {
     if mode & OTHERS == 0 {
         return Ok(false);
     }
-    let (mut was_open, mut is_ours) = (false, true);
+    let mut was_open = false;
+    let mut is_ours = true;
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         if entry.file_name().to_str().is_some_and(&is_own) {

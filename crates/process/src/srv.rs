@@ -55,7 +55,8 @@ async fn listed(servers: &[SocketAddr], service: &str, domain: &str, suffix: &st
         "" => String::new(),
         suffix => format!("-{suffix}"),
     };
-    let (mut urls, mut failure) = (Vec::new(), None);
+    let mut urls = Vec::new();
+    let mut failure = None;
     for (scheme, tls) in [("https", "-ssl"), ("http", "")] {
         let name = format!("_{service}{tls}{suffix}._tcp.{}", domain.trim_end_matches('.'));
         match ask_any(servers, &name).await {
@@ -89,7 +90,8 @@ async fn ask(server: SocketAddr, name: &str) -> Result<Vec<String>> {
     let mut query = Packet::new_query(rand::random());
     query.set_flags(PacketFlag::RECURSION_DESIRED);
     let name = Name::new(name).map_err(Error::other)?;
-    let (kind, class) = (QTYPE::TYPE(TYPE::SRV), CLASS::IN.into());
+    let kind = QTYPE::TYPE(TYPE::SRV);
+    let class = CLASS::IN.into();
     query.questions.push(Question::new(name, kind, class, false));
     let bytes = query.build_bytes_vec().map_err(Error::other)?;
 

@@ -137,10 +137,8 @@ mod tests {
 
     #[test]
     fn the_forms_that_people_type() {
-        let (minutes, time) = (
-            |n: u64| When::Ago(Duration::from_secs(n * 60)),
-            When::At(1_772_375_400_500),
-        );
+        let minutes = |n: u64| When::Ago(Duration::from_secs(n * 60));
+        let time = When::At(1_772_375_400_500);
         for (text, expected) in [
             ("1,433", When::Revision(1433)),
             ("0", When::Revision(0)),

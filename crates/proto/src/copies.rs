@@ -190,7 +190,8 @@ impl Standby {
 
     /// Its state in words.
     pub fn in_words(&self) -> String {
-        let (of, revision) = (self.of.as_deref().unwrap_or("another cluster"), self.revision);
+        let of = self.of.as_deref().unwrap_or("another cluster");
+        let revision = self.revision;
         match self.state() {
             Some(StandbyState::Primary) if self.of.is_none() => {
                 "was promoted by force, and accepts writes".to_owned()

@@ -185,7 +185,8 @@ impl Connection {
     /// Starts a request; `None` if its client already has as many in progress as are left free. So a client gets at
     /// most half of what was free, and some always remain.
     pub(crate) fn begin(self: &Arc<Self>) -> Option<Underway> {
-        let (client, all) = (&self.client, &self.client.all.0);
+        let client = &self.client;
+        let all = &self.client.all.0;
         let before = self.requests.fetch_add(1, SeqCst);
         let own = client.requests.fetch_add(1, Relaxed);
         let total = all.requests.fetch_add(1, Relaxed);

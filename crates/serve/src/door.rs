@@ -151,7 +151,9 @@ struct Calls {
 impl Visit {
     /// Keeps all calls from `service` until they are admitted.
     pub(crate) fn guard<R: 'static>(&self, service: Service<R>) -> Service<R> {
-        let (door, calls, admitted) = (self.door.clone(), self.calls.clone(), self.admitted.clone());
+        let door = self.door.clone();
+        let calls = self.calls.clone();
+        let admitted = self.admitted.clone();
         let service = Arc::new(Mutex::new(service));
         Box::new(move |request| {
             if admitted.is_cancelled() {
@@ -162,7 +164,8 @@ impl Visit {
                 *least = Some(least.map_or(patience, |least| least.min(patience)));
             }
             calls.arrived.notify_one();
-            let (service, admitted) = (service.clone(), admitted.clone());
+            let service = service.clone();
+            let admitted = admitted.clone();
             Box::pin(async move {
                 admitted.cancelled().await;
                 let response = service.lock()(request);

@@ -144,7 +144,8 @@ impl<T: AsyncWrite + Unpin> Outbox<T> {
         }
         self.data.clear();
         self.data.shrink_to(KEPT_BYTES);
-        (self.sent, self.has_waited) = (0, false);
+        self.sent = 0;
+        self.has_waited = false;
         Poll::Ready(Ok(()))
     }
 }
@@ -238,7 +239,8 @@ mod tests {
         let (responses, mut ready) = mpsc::channel(4);
         let (complete, _) = broadcast::channel::<()>(1);
         for _ in 0..4 {
-            let (responses, mut complete) = (responses.clone(), complete.subscribe());
+            let responses = responses.clone();
+            let mut complete = complete.subscribe();
             tokio::spawn(async move {
                 complete.recv().await.unwrap();
                 responses.send("response ").await.unwrap();
@@ -303,7 +305,8 @@ mod tests {
     async fn large_frames_are_sent_together() {
         let writes = Writes::default();
         let mut outbox = Outbox::new(writes.clone(), connection());
-        let (turn, mut frames) = (outbox.turn(), 10);
+        let turn = outbox.turn();
+        let mut frames = 10;
         let mut http = pin!(poll_fn(|context| {
             // Like h2, it flushes whenever it is polled.
             ready!(Pin::new(&mut outbox).poll_flush(context)).unwrap();

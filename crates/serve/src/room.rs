@@ -236,7 +236,8 @@ mod tests {
     fn a_corrected_place_frees_space_or_overfills_the_room() {
         let room = Room::new(100, Duration::from_secs(3600));
         let place = |size| room.place(IpAddr::from([127, 0, 0, 1]), size);
-        let (first, second) = (place(50).unwrap(), place(50).unwrap());
+        let first = place(50).unwrap();
+        let second = place(50).unwrap();
         first.resize(10);
         let third = place(40).unwrap();
         first.resize(1000);

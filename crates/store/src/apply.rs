@@ -78,8 +78,10 @@ pub(crate) fn apply(live: &Live, entries: &[LogEntry<'_>], raft: Bytes) -> Resul
     })?;
 
     // `effects` has those of one command at a time, and keeps its memory.
-    let (mut written, mut effects) = (Effects::default(), Effects::default());
-    let (mut outcomes, mut authors) = (Vec::with_capacity(entries.len()), Vec::new());
+    let mut written = Effects::default();
+    let mut effects = Effects::default();
+    let mut outcomes = Vec::with_capacity(entries.len());
+    let mut authors = Vec::new();
     let mut core = live.core.write();
     for &(index, ref logged) in entries {
         let Some(logged) = logged else { continue };
@@ -89,7 +91,8 @@ pub(crate) fn apply(live: &Live, entries: &[LogEntry<'_>], raft: Bytes) -> Resul
             fetched: &fetched,
             written: &written.records,
         };
-        let (attribution, before) = (core.state.attribute(command), core.state.revision());
+        let attribution = core.state.attribute(command);
+        let before = core.state.revision();
         match core.state.apply(&values, command, &mut effects) {
             Ok(outcome) => {
                 let revision = outcome.revision;

@@ -71,7 +71,8 @@ pub(crate) fn append(
 
 /// Removes groups that are entirely below the compacted revision.
 pub(crate) fn sweep(engine: &dyn Engine, compacted: i64, batch: &mut Batch) -> Result<(), StoreFault> {
-    let (from, to) = (key_of(0), key_of(compacted));
+    let from = key_of(0);
+    let to = key_of(compacted);
     for pair in walk::pairs(engine, Bound::Included(from), to.clone()).take(GROUPS_PER_SLICE) {
         let (key, _) = pair?;
         if key < to {
@@ -83,7 +84,9 @@ pub(crate) fn sweep(engine: &dyn Engine, compacted: i64, batch: &mut Batch) -> R
 
 /// Reads all groups, and removes the damaged ones.
 pub(crate) fn drop_damaged(engine: &dyn Engine, batch: &mut Batch) -> Result<(), StoreFault> {
-    let (from, to, mut keys) = (key_of(0), key_of(i64::MAX), Vec::new());
+    let from = key_of(0);
+    let to = key_of(i64::MAX);
+    let mut keys = Vec::new();
     engine.lengths((Bound::Included(&from), Bound::Included(&to)), &mut |key, _| {
         keys.push(Bytes::copy_from_slice(key));
     })?;
@@ -100,7 +103,8 @@ pub(crate) fn groups(
     engine: &dyn Engine,
     revisions: RangeInclusive<i64>,
 ) -> impl Iterator<Item = Result<Vec<Authorship>, StoreFault>> + Send {
-    let (from, to) = (key_of(*revisions.start()), key_of(*revisions.end()));
+    let from = key_of(*revisions.start());
+    let to = key_of(*revisions.end());
     let pairs = engine.scan((Bound::Included(&from), Bound::Included(&to)));
     let groups = pairs.map(move |pair| {
         let (key, value) = pair?;

@@ -49,7 +49,9 @@ fn read_ahead(
     let mut order: Vec<usize> = (0..places.len()).collect();
     order.sort_unstable_by_key(|&position| places[position]);
     let sorted: Vec<Revision> = order.iter().map(|&position| places[position]).collect();
-    let (mut found, mut done, mut bytes) = (vec![None; places.len()], 0, 0);
+    let mut found = vec![None; places.len()];
+    let mut done = 0;
+    let mut bytes = 0;
     // The queue has the newest records, and reading those is cheap.
     while done < sorted.len() && bytes < bytes_max && live.queue.find(sorted[done]).is_none() {
         let kvs = match Block::find(&*live.engine, sorted[done])? {

@@ -17,7 +17,8 @@ impl Store {
     /// # Errors
     /// [`HistoryError::Compacted`] if some of them are compacted.
     pub fn changes(&self, mut from: Position, bytes_max: usize) -> Result<Changes, HistoryError> {
-        let (live, mut changes) = (self.live(), Changes::default());
+        let live = self.live();
+        let mut changes = Changes::default();
         let (end, source, steps) = {
             let core = live.core.read();
             let end = Position {
@@ -46,11 +47,13 @@ impl Store {
         {
             changes.from_ms = Some(changes.authors.remove(0).unix_ms);
         }
-        (changes.cluster_id, changes.from, changes.newest) =
-            (live.cluster_id.unwrap_or(0), from, end.revision);
+        changes.cluster_id = live.cluster_id.unwrap_or(0);
+        changes.from = from;
+        changes.newest = end.revision;
         if last == end.revision {
             changes.metadata = steps.unwrap_or_else(|all| vec![MetadataStep::complete(end, all)]);
-            (changes.to, changes.source) = (end, source);
+            changes.to = end;
+            changes.source = source;
         } else {
             changes.metadata = steps.unwrap_or_default();
             changes.metadata.retain(|step| step.at.revision <= last);

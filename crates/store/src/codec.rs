@@ -111,7 +111,8 @@ impl<'a> Key<'a> {
                 let (copy, part) = rest
                     .split_first_chunk()
                     .ok_or(Damage("a key that is too short"))?;
-                let (copy, part) = (u64::from_be_bytes(*copy), number(part)?);
+                let copy = u64::from_be_bytes(*copy);
+                let part = number(part)?;
                 Ok(Key::IndexPart { copy, part })
             }
             Some((&DROPPED_PREFIX, rest)) => revision(rest).map(Key::Dropped),

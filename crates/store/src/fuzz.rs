@@ -220,7 +220,8 @@ fn open(pairs: &[(Bytes, Bytes)]) {
 fn seal_pairs(mut pairs: Vec<(Bytes, Bytes)>) -> Vec<(Bytes, Bytes)> {
     pairs.sort();
     pairs.dedup_by(|later, first| later.0 == first.0);
-    let (mut tally, mut metadata) = (Tally::default(), MetadataTally::default());
+    let mut tally = Tally::default();
+    let mut metadata = MetadataTally::default();
     let mut meta = None;
     for (key, value) in &mut pairs {
         let payload = value.slice(codec::ENVELOPE_BYTES.min(value.len())..);
@@ -289,7 +290,8 @@ fn read_header(part: &[u8]) -> Option<SnapshotHeader> {
 /// them.
 fn seal_chunks(header: &SnapshotHeader, chunks: &[Bytes]) -> Vec<Bytes> {
     let mut hasher = header.hasher();
-    let (mut metadata, mut records) = (0, 0);
+    let mut metadata = 0;
+    let mut records = 0;
     let mut sealed = Vec::new();
     for (number, chunk) in (0..).zip(chunks) {
         let kind = chunk.first().copied().unwrap_or(TRAILER);

@@ -56,7 +56,8 @@ fn write(store: &Store) {
 
 #[test]
 fn a_store_of_format_4_opens_whole() {
-    let (dir, mut batch) = (SimDir::new(), Batch::default());
+    let dir = SimDir::new();
+    let mut batch = Batch::default();
     for pair in pieces(include_bytes!("golden/format-4")).chunks(2) {
         batch.put(Bytes::from_static(pair[0]), Bytes::from_static(pair[1]));
     }
@@ -69,7 +70,8 @@ fn a_store_of_format_4_opens_whole() {
     let contents = load(&*engine, 0, Reading::Quick).unwrap();
     assert!(contents.meta.saved.is_some(), "the saved index is used");
 
-    let (store, twin) = (open(&dir), open(&SimDir::new()));
+    let store = open(&dir);
+    let twin = open(&SimDir::new());
     write(&twin);
     assert!(twin.with_state(|state| *state == contents.state));
     assert_eq!(store.hash_kv(0).unwrap(), twin.hash_kv(0).unwrap());

@@ -90,7 +90,8 @@ impl Store {
         }
         live.wait_written(items)?;
         let (from, to) = hash.keys(&*live.engine)?;
-        let (mut blocks, mut bytes) = (Vec::with_capacity(BLOCKS_PER_LOCK), 0);
+        let mut blocks = Vec::with_capacity(BLOCKS_PER_LOCK);
+        let mut bytes = 0;
         for pair in pin
             .live()
             .engine
@@ -142,7 +143,8 @@ impl Hashing {
     /// The keys of the first and the last block that may be needed.
     fn keys(&self, engine: &dyn Engine) -> Result<(Bytes, Bytes), StoreFault> {
         let key = |main, sub| Key::Block(Revision { main, sub }).to_bytes();
-        let (lowest, start) = (Key::FIRST_BLOCK.to_bytes(), key(self.from.min(self.revision), 0));
+        let lowest = Key::FIRST_BLOCK.to_bytes();
+        let start = key(self.from.min(self.revision), 0);
         let first = engine.last((Bound::Included(&lowest), Bound::Included(&start)))?;
         Ok((first.map_or(start, |(key, _)| key), key(self.revision, i64::MAX)))
     }

@@ -71,7 +71,8 @@ impl Store {
         };
         // The queue first: a record leaves it only once the engine has it.
         let queued = live.queue.from(first_of(from));
-        let (start, end) = (first_of(from), first_of(current.saturating_add(1)));
+        let start = first_of(from);
+        let end = first_of(current.saturating_add(1));
         let engine_end = queued.first().map_or(end, |records| records[0].0.min(end));
         reading
             .engine(&live, start..engine_end, &wanted)

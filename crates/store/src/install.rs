@@ -420,9 +420,11 @@ impl Install {
     }
 
     fn take_trailer(&mut self, mut payload: &[u8]) -> Result<(), SnapshotError> {
-        let (metadata, records) = (take_varint(&mut payload)?, take_varint(&mut payload)?);
+        let metadata = take_varint(&mut payload)?;
+        let records = take_varint(&mut payload)?;
         if (metadata, records) != (self.metadata.entries, self.items) {
-            let (metadata_came, records_came) = (self.metadata.entries, self.items);
+            let metadata_came = self.metadata.entries;
+            let records_came = self.items;
             let reason = format!(
                 "received {metadata_came} of {metadata} metadata entries and {records_came} of {records} records"
             );

@@ -198,7 +198,8 @@ pub(crate) fn load_meta(engine: &dyn Engine, durable_index: u64) -> Result<Meta,
 
 fn tally_blocks(engine: &dyn Engine) -> Result<BlockTally, StoreFault> {
     let mut tally = BlockTally::default();
-    let (from, to) = (Key::FIRST_BLOCK.to_bytes(), Key::LAST_BLOCK.to_bytes());
+    let from = Key::FIRST_BLOCK.to_bytes();
+    let to = Key::LAST_BLOCK.to_bytes();
     engine.lengths(
         (Bound::Included(&from), Bound::Included(&to)),
         &mut |key, bytes| {
@@ -374,7 +375,8 @@ fn damaged(error: impl ToString) -> StoreFault {
 
 fn load_metadata(engine: &dyn Engine, meta: &Meta, restorer: &mut Restorer) -> Result<(), StoreFault> {
     let mut tally = MetadataTally::default();
-    let (from, to) = (Key::FIRST_METADATA.to_bytes(), Key::FIRST_BLOCK.to_bytes());
+    let from = Key::FIRST_METADATA.to_bytes();
+    let to = Key::FIRST_BLOCK.to_bytes();
     for pair in engine.scan((Bound::Included(&from), Bound::Excluded(&to))) {
         let (stored, value) = pair?;
         let Key::Metadata(key) = Key::from_bytes(&stored)? else {

@@ -184,7 +184,9 @@ impl Meta {
         let index = take_varint(&mut input)?;
         // Signed, because the value is -1 if the store was never compacted.
         let mut take = || take_varint(&mut input).map(u64::cast_signed);
-        let (revision, compacted, swept) = (take()?, take()?, take()?);
+        let revision = take()?;
+        let compacted = take()?;
+        let swept = take()?;
         let tally = Tally {
             records: take_varint(&mut input)?,
             sum: take_u64(&mut input)?,

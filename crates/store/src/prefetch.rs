@@ -42,7 +42,8 @@ pub(crate) fn check_readable(live: &Live, revisions: &[Revision]) -> Result<(), 
 pub(crate) fn plan_txn(state: &State, txn: &Txn) -> (Vec<Revision>, usize) {
     let mut wanted = Vec::new();
     reads_of_txn(txn, &mut wanted);
-    let (mut revisions, mut bytes) = (Vec::new(), 0_usize);
+    let mut revisions = Vec::new();
+    let mut bytes = 0_usize;
     // Errors are ignored here, because the transaction will return them.
     for plan in wanted.iter().filter_map(|range| state.plan(range).ok()) {
         revisions.extend(needed(&plan).iter().take(VALUES_MAX - revisions.len()));
@@ -235,7 +236,8 @@ mod tests {
 
     /// The key `a` is at revision 2, and `b` at 3.
     fn filled() -> (State, Noted) {
-        let (mut state, mut noted) = (State::new(), Noted::default());
+        let mut state = State::new();
+        let mut noted = Noted::default();
         for key in ["a", "b"] {
             apply(&mut state, &mut noted, &Command::Put(put(key)));
         }

@@ -340,7 +340,8 @@ impl Queue {
 /// The items of the next batch, at least one. A sweep has its own batch, because it looks for its records in
 /// the engine.
 fn first_batch(items: &VecDeque<Arc<Item>>) -> Vec<Arc<Item>> {
-    let (mut writes, mut bytes) = (0, 0);
+    let mut writes = 0;
+    let mut bytes = 0;
     let mut batch: Vec<Arc<Item>> = Vec::new();
     for item in items {
         let is_alone = matches!(item.change, Change::Swept { .. } | Change::Job(_));

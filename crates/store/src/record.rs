@@ -55,7 +55,8 @@ impl<'a> RecordView<'a> {
             [PUT] => {
                 let key_bytes = take_varint(input)?;
                 let key = take_bytes(input, key_bytes)?;
-                let (create_revision, version) = (take_i64(input)?, take_i64(input)?);
+                let create_revision = take_i64(input)?;
+                let version = take_i64(input)?;
                 let lease = take_varint(input)?.cast_signed();
                 Ok(RecordView::Put {
                     key,

@@ -76,7 +76,8 @@ impl Scrub {
         };
         while let (None, Some(first)) = (&self.until, next) {
             next = first.checked_add(1);
-            let (from, to) = ([first], next.map(|next| [next]));
+            let from = [first];
+            let to = next.map(|next| [next]);
             let to = to
                 .as_ref()
                 .map_or(Bound::Unbounded, |to| Bound::Excluded(&to[..]));

@@ -70,7 +70,8 @@ impl SimDir {
 
     /// An independent copy, with everything that has been written so far.
     pub fn fork(&self) -> SimDir {
-        let (world, copy) = (self.world.lock(), SimDir::new());
+        let world = self.world.lock();
+        let copy = SimDir::new();
         let contents = |files: &EngineContents| EngineContents {
             visible: Arc::default(),
             durable: files.durable.clone(),

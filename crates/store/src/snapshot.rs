@@ -345,7 +345,8 @@ impl Chunks<'_> {
 
     /// The next records, as many as fit; empty at the end.
     fn records_payload(&mut self) -> Result<Vec<u8>, StoreFault> {
-        let (revision, max_bytes) = (self.view.header.revision, self.max_bytes);
+        let revision = self.view.header.revision;
+        let max_bytes = self.max_bytes;
         let mut payload = Vec::new();
         loop {
             let is_full = |bytes: usize| !payload.is_empty() && payload.len() + bytes > max_bytes;

@@ -464,7 +464,8 @@ pub(crate) fn open_live(
     contents
         .tidy(&*engine)
         .map_err(|fault| open_error(dir, engine_error(fault)))?;
-    let (meta, loaded) = (&mut contents.meta, contents.loaded.clone());
+    let meta = &mut contents.meta;
+    let loaded = contents.loaded.clone();
     if let (Some(found), Some(expected)) = (meta.cluster_id, options.cluster_id)
         && found != expected
     {

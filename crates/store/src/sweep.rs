@@ -104,7 +104,8 @@ impl Sweep {
 
     /// The next records to remove, sorted, and the compacted revision if they complete its pass.
     pub(crate) fn slice(&mut self) -> (Vec<Revision>, Option<i64>) {
-        let (mut blocks, mut last) = (0, None);
+        let mut blocks = 0;
+        let mut last = None;
         let fits = |at: &&Revision| {
             let block = at.main / BLOCK_REVISIONS;
             blocks += usize::from(last.replace(block) != Some(block));
@@ -120,7 +121,8 @@ impl Sweep {
         if self.has_backlog() {
             return (dropped, None);
         }
-        (self.backlog, self.is_looking) = (VecDeque::new(), true);
+        self.backlog = VecDeque::new();
+        self.is_looking = true;
         let through = self.target.take_if(|_| self.looked_through);
         self.done = through.unwrap_or(self.done);
         (dropped, through)

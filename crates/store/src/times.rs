@@ -44,7 +44,9 @@ impl Store {
     /// Where the revisions end that meet a condition.
     fn bisect(&self, is_past: impl Fn(&Authorship) -> bool) -> Result<Around, StoreFault> {
         let newest = self.revision();
-        let (mut low, mut high, mut next) = (self.compacted(), newest, None);
+        let mut low = self.compacted();
+        let mut high = newest;
+        let mut next = None;
         while low <= high {
             let middle = low.midpoint(high);
             match self.authors(middle..=high, 1)?.pop() {

@@ -152,7 +152,8 @@ fn save_step(live: &Live, upkeep: &mut Upkeep) -> Result<bool, StoreFault> {
     match part {
         Some((part, keys)) => push(live, Change::IndexPart { part, keys }),
         None => {
-            let (through, parts) = (saving.through, saving.parts);
+            let through = saving.through;
+            let parts = saving.parts;
             push(live, Change::IndexSaved { through, parts });
             upkeep.saving = None;
         }

@@ -42,7 +42,8 @@ impl Protocols {
     /// Whether anybody can connect: whether there is a cipher suite for one of the versions.
     #[must_use]
     pub fn are_possible(&self) -> bool {
-        let (versions, provider) = (self.versions(), self.provider());
+        let versions = self.versions();
+        let provider = self.provider();
         let mut suites = provider.cipher_suites.iter();
         suites.any(|suite| versions.contains(&suite.version()))
     }

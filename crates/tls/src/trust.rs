@@ -245,7 +245,8 @@ pub(crate) fn have_a_key_in_common(
         all.add_parsable_certificates(files::certificates(flag, path)?);
         Ok(all.roots)
     });
-    let (one, other) = (one?, other?);
+    let one = one?;
+    let other = other?;
     let mut keys = one.iter().map(|anchor| &anchor.subject_public_key_info);
     Ok(keys.any(|key| other.iter().any(|anchor| anchor.subject_public_key_info == *key)))
 }

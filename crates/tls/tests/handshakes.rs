@@ -557,7 +557,8 @@ async fn revoked_certificates_are_rejected() {
         (answer, accepted.await.unwrap())
     };
     let (client_error, logged) = connect(&alice).await;
-    let (client_error, logged) = (client_error.unwrap_err(), logged.unwrap_err().to_string());
+    let client_error = client_error.unwrap_err();
+    let logged = logged.unwrap_err().to_string();
     assert!(
         client_error.contains("our certificate has been revoked"),
         "{client_error}"

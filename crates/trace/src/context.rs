@@ -112,7 +112,10 @@ fn parse(value: &str) -> Option<Context> {
         let is_hex = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
         (field.len() == length && field.bytes().all(is_hex)).then_some(field)
     };
-    let (version, trace, span, flags) = (hex(2)?, hex(32)?, hex(16)?, hex(2)?);
+    let version = hex(2)?;
+    let trace = hex(32)?;
+    let span = hex(16)?;
+    let flags = hex(2)?;
     let is_complete = version != "00" || fields.next().is_none();
     let context = Context {
         trace: u128::from_str_radix(trace, 16).ok()?,

@@ -48,7 +48,8 @@ fn has_only_crlf(value: &[u8]) -> bool {
 fn hunks(old: &[String], new: &[String]) -> String {
     let deadline = Some(Instant::now() + SEARCH_TIME_MAX);
     let edits = similar::capture_diff_slices_deadline(Algorithm::Myers, old, new, deadline);
-    let (mut out, mut left_out) = (String::new(), 0);
+    let mut out = String::new();
+    let mut left_out = 0;
     for hunk in similar::group_diff_ops(edits, CONTEXT_LINES) {
         if !out.is_empty() && left_out == 0 {
             out += "…\n";

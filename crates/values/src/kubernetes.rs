@@ -119,7 +119,9 @@ impl Object<'_> {
     fn parse(value: &[u8]) -> Option<Object<'_>> {
         if let Some(rest) = value.strip_prefix(ENCRYPTED) {
             let mut words = rest.split(|byte| *byte == b':').map(String::from_utf8_lossy);
-            let (provider, version, key) = (words.next()?, words.next()?, words.next()?);
+            let provider = words.next()?;
+            let version = words.next()?;
+            let key = words.next()?;
             return Some(Object::Encrypted(format!(
                 "encrypted by Kubernetes ({provider} {version}, key {key})"
             )));

@@ -46,7 +46,8 @@ pub(crate) fn text(value: &[u8]) -> Option<String> {
 
 /// Also returns the number of bytes that are not UTF-8.
 fn escaped(value: &[u8]) -> (String, usize) {
-    let (mut text, mut invalid) = (String::new(), 0);
+    let mut text = String::new();
+    let mut invalid = 0;
     for chunk in value.utf8_chunks() {
         text += chunk.valid();
         text.extend(chunk.invalid().escape_ascii().map(char::from));

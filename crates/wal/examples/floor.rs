@@ -43,7 +43,8 @@ fn measure(duration: Duration) -> io::Result<()> {
     let mut write = || link.write_all(&EMPTY).and_then(|()| link.read_exact(&mut [0]));
     // It waits until the logs exist.
     write()?;
-    let (began, mut writes) = (Instant::now(), 0_u32);
+    let began = Instant::now();
+    let mut writes = 0_u32;
     while began.elapsed() < duration {
         write()?;
         writes += 1;
@@ -58,14 +59,16 @@ fn measure(duration: Duration) -> io::Result<()> {
 /// Both followers confirm over one connection, so that a single read waits for either.
 fn lead() -> io::Result<()> {
     let (mut confirmations, confirming) = connection()?;
-    let (mut links, mut followers) = (Vec::new(), Vec::new());
+    let mut links = Vec::new();
+    let mut followers = Vec::new();
     for role in ["first", "second"] {
         let (near, far) = connection()?;
         followers.push(start(role, far, confirming.try_clone()?)?);
         links.push(near);
     }
     drop(confirming);
-    let (mut log, mut stored) = (Log::create()?, [0, 0]);
+    let mut log = Log::create()?;
+    let mut stored = [0, 0];
     serve(0, |entry| {
         links.iter_mut().try_for_each(|link| link.write_all(entry))?;
         log.store(entry)?;

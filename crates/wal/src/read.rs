@@ -104,7 +104,8 @@ fn record_end(location: Location) -> u32 {
 
 /// Reads entries of one segment, sorted by offset, with a single read.
 fn read_run(run: &[Wanted], log_id: u64, entries: &mut Vec<Entry>) -> io::Result<()> {
-    let (first, last) = (&run[0], &run[run.len() - 1]);
+    let first = &run[0];
+    let last = &run[run.len() - 1];
     let start = first.location.offset;
     let mut bytes = vec![0; (record_end(last.location) - start) as usize];
     first.file.read_exact_at(&mut bytes, u64::from(start))?;

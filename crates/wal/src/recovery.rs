@@ -324,7 +324,8 @@ fn walk(
         is_torn: false,
         marked: false,
     };
-    let (mut max_index, mut has_imitation) = (None, false);
+    let mut max_index = None;
+    let mut has_imitation = false;
     while known_end != Some(tail.end) {
         let found = match scanner.record(tail.end).map_err(reading())? {
             Ok(found) => found,

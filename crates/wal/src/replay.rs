@@ -152,7 +152,8 @@ impl Replay {
 
     /// Returns the replayed log. An error says what is missing.
     pub(crate) fn finish(self) -> Result<(LogIndex, LogState), ReplayError> {
-        let (start, purged) = (self.index.purged(), self.state.purged);
+        let start = self.index.purged();
+        let purged = self.state.purged;
         if index_of(start) != index_of(purged) {
             return Err(ReplayError::SegmentsMissing { upto: start });
         }

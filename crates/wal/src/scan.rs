@@ -99,7 +99,8 @@ impl<'a> Scanner<'a> {
         if header.payload_bytes > self.size - offset - RECORD_HEADER_BYTES {
             return Ok(Err("a record is longer than its segment"));
         }
-        let (seed, count) = (self.seed, encoded_bytes(header.payload_bytes));
+        let seed = self.seed;
+        let count = encoded_bytes(header.payload_bytes);
         let record = ScannedRecord::parse(self.bytes(offset, count)?, seed, offset);
         Ok(record.ok_or("the checksum of a record is wrong"))
     }

@@ -131,7 +131,8 @@ impl Spares {
             bytes,
             is_recycled,
         } = &self.ready[last];
-        (header.segment_bytes, header.is_recycled) = (*bytes, *is_recycled);
+        header.segment_bytes = *bytes;
+        header.is_recycled = *is_recycled;
         let mut start = header.encode();
         if header.is_recycled {
             start.resize(zeros_end(HEADER_BLOCK_BYTES) as usize, 0);

@@ -261,7 +261,8 @@ async fn select<T: Serialize + DeserializeOwned>(
     is_wanted: impl Fn(&T) -> bool,
     limit: usize,
 ) -> Result<Vec<Document<T>>, Problem> {
-    let (mut selected, mut after) = (Vec::new(), None);
+    let mut selected = Vec::new();
+    let mut after = None;
     loop {
         let page = documents.list(after.as_deref(), PAGE).await?;
         let is_last = page.len() < PAGE as usize;

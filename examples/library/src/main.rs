@@ -81,7 +81,8 @@ async fn run(command: Command, args: Args) -> anyhow::Result<()> {
     match command {
         Command::All { days } => {
             let service = Service::open(&args, "library")?;
-            let (users, books) = (Users::new(&service.store), Books::new(&service.store));
+            let users = Users::new(&service.store);
+            let books = Books::new(&service.store);
             let neighbours = Neighbours::Here {
                 users: users.clone(),
                 books: books.clone(),

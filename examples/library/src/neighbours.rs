@@ -27,7 +27,8 @@ pub(crate) enum Neighbours {
 impl Neighbours {
     /// The services behind a balancer.
     pub(crate) fn behind(balancer: &str, store: &Client) -> Neighbours {
-        let (http, store) = (Http::new(balancer, TIMEOUT), store.clone());
+        let http = Http::new(balancer, TIMEOUT);
+        let store = store.clone();
         Neighbours::There { http, store }
     }
 

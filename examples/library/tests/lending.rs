@@ -164,7 +164,8 @@ async fn reserves(library: &Library, book: &str) {
 /// Requests have stopped halfway: one after its reservation, one whose reservation has ended since, and one while returning a book.
 async fn finishes_what_was_interrupted(library: &Library, unreserved: &str) {
     let eve = library.add("/users", json!({"name": "Eve"})).await;
-    let (reserved, returned) = (library.add_book("Kim").await, library.add_book("Nana").await);
+    let reserved = library.add_book("Kim").await;
+    let returned = library.add_book("Nana").await;
     assert_eq!(library.reserve(&reserved, "a").await, 204);
     assert_eq!(library.reserve(&returned, "c").await, 204);
     let loan = |id: &str, book: &str, stage: &str| json!({"loan_id": id, "user_id": eve, "book_id": book, "due_at": "2100-01-01T00:00:00Z", "stage": stage});
@@ -229,10 +230,8 @@ async fn does_not_deny_an_unfinished_loan(library: &Library) {
 
 /// Visitors can neither take a copy without a loan, nor free one that is lent.
 async fn copies_need_loans(library: &Library, loan: &Value, free: &str) {
-    let (id, lent) = (
-        loan["loan_id"].as_str().unwrap(),
-        loan["book_id"].as_str().unwrap(),
-    );
+    let id = loan["loan_id"].as_str().unwrap();
+    let lent = loan["book_id"].as_str().unwrap();
     for path in [
         format!("/books/{free}/loans/invented/reserved"),
         format!("/books/{free}/loans/invented/lent"),

@@ -18,7 +18,9 @@ const REASON_BYTES_MAX: usize = 500;
 /// Middleware that traces and logs a request. The requests that its handler sends get the same trace and the same ID.
 /// [`Service`](crate::Service) adds it by itself.
 pub async fn observe(request: Request, next: Next) -> Response {
-    let (method, uri, started) = (request.method().clone(), request.uri().clone(), Instant::now());
+    let method = request.method().clone();
+    let uri = request.uri().clone();
+    let started = Instant::now();
     let mut span = Span::http(&request, false);
     let id = RequestId::of(request.headers());
     let answer = async {
@@ -30,7 +32,8 @@ pub async fn observe(request: Request, next: Next) -> Response {
         if logging::has_requests() {
             let duration_ms = started.elapsed().as_micros() as f64 / 1000.0;
             // Without the query, which may be private.
-            let (path, status) = (uri.path(), response.status().as_u16());
+            let path = uri.path();
+            let status = response.status().as_u16();
             tracing::info!(%method, path, status, duration_ms, "answered");
         }
         response

@@ -124,7 +124,8 @@ impl Service {
         if let Err(error) = quorate_trace::export_from_env(name) {
             tracing::warn!(%error, "traces are not exported");
         }
-        let (stopping, stop) = (kv_process::lifeline::shutdown()?, service.stop.clone());
+        let stopping = kv_process::lifeline::shutdown()?;
+        let stop = service.stop.clone();
         tokio::spawn(async move {
             stopping.await;
             stop.cancel();

@@ -271,7 +271,8 @@ impl Accounts {
     /// more seconds, and they all get the same successor.
     async fn successor(&self, mut old: Document<Session>) -> Result<String, Problem> {
         if old.value.successor.is_none() {
-            let (token, new) = (new_secret(), old.value.clone());
+            let token = new_secret();
+            let new = old.value.clone();
             old.value.successor = Some(token.clone());
             let short = self.store.lease_grant(RETIRED_TTL_S, 0).await?.id;
             let conditions = vec![self.sessions.unchanged(&old)];

@@ -63,7 +63,8 @@ impl Backend {
         call: Call<'_>,
     ) -> Result<T, Problem> {
         let body = serde_json::to_vec(body).map_err(|error| no_answer(&call, &error))?;
-        let (can_repeat, deadline) = (call.idempotency_key.is_some(), Instant::now() + TIMEOUT);
+        let can_repeat = call.idempotency_key.is_some();
+        let deadline = Instant::now() + TIMEOUT;
         let unknown = match self.send(Method::POST, path, &body, &call).await {
             Err(problem) if can_repeat && problem.status == StatusCode::GATEWAY_TIMEOUT => problem,
             answer => return answer,

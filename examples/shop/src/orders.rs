@@ -223,7 +223,8 @@ impl Orders {
     /// Places an order, at most once for each name. It tries again when somebody else has bought the same product, and when the
     /// outcome is unknown.
     async fn place(&self, name: &str, new: &NewOrder) -> Result<Order, Problem> {
-        let (mut turn, mut may_be_placed) = (None, false);
+        let mut turn = None;
+        let mut may_be_placed = false;
         let mut attempt = self.place_from_memory(name, new).await;
         if matches!(attempt, Ok(None)) {
             attempt = self.try_place(name, new).await;

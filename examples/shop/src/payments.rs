@@ -107,7 +107,8 @@ impl Payments {
             started.retain(|revision| listed.contains(revision));
             for task in due.values().filter(|task| task.value.task != Task::Return) {
                 if started.insert(task.revision) {
-                    let (payments, leadership) = (Arc::clone(self), Arc::clone(&leadership));
+                    let payments = Arc::clone(self);
+                    let leadership = Arc::clone(&leadership);
                     let (task, id) = (task.clone(), task.value.request_id.clone());
                     let finished = async move { payments.finish(&task, &leadership).await };
                     working.spawn(RequestId::scope(id, finished));

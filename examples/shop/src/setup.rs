@@ -220,7 +220,8 @@ async fn add_staff(store: &Client, password: &str) -> anyhow::Result<()> {
 }
 
 async fn add_goods(store: &Client) -> anyhow::Result<()> {
-    let (products, stocks) = (products(store), stock(store));
+    let products = products(store);
+    let stocks = stock(store);
     let mut added = Vec::new();
     for (name, category, price, picture, quantity, description) in GOODS {
         let product = Product {

@@ -66,7 +66,8 @@ impl Issuer {
                 });
             }
             let pair = rcgen::KeyPair::generate()?;
-            let (private, public) = (pair.serialize_pem(), pair.public_key_pem());
+            let private = pair.serialize_pem();
+            let public = pair.public_key_pem();
             let both = vec![
                 private_keys.put(KEY, &Pem { pem: private })?,
                 public_keys(store).put(KEY, &Pem { pem: public })?,

@@ -411,7 +411,8 @@ impl Session {
                     format!("{table}\n")
                 };
                 let lines = || {
-                    let (enabled, revision) = (answer.enabled, answer.auth_revision);
+                    let enabled = answer.enabled;
+                    let revision = answer.auth_revision;
                     format!("Authentication Status: {enabled}\nAuthRevision: {revision}\n")
                 };
                 self.show(Forms::new(json, lines).table(row).protobuf(&answer))

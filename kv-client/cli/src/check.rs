@@ -94,7 +94,8 @@ const DEVIATION_MAX: Duration = Duration::from_millis(100);
 pub(super) async fn run(global: &Global, command: &CheckCommand) -> Outcome {
     let CheckCommand::Perf(args) = command;
     let session = Session::new(global)?;
-    let (key, range_end) = (args.prefix.clone(), prefix_end(args.prefix.as_bytes()));
+    let key = args.prefix.clone();
+    let range_end = prefix_end(args.prefix.as_bytes());
     let count = RangeRequest {
         key: key.clone().into(),
         range_end: range_end.clone(),

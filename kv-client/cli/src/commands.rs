@@ -74,7 +74,8 @@ impl Session {
     }
 
     pub(super) async fn get(&self, args: &GetArgs, extra: GetExtra) -> Outcome {
-        let (range, notation) = (&args.range, self.global.notation());
+        let range = &args.range;
+        let notation = self.global.notation();
         if args.print_value_only && !matches!(self.write_out, None | Some(WriteOut::Simple)) {
             return Err(Failure::usage(
                 "--print-value-only works only with -w simple",

@@ -131,10 +131,8 @@ mod tests {
         if name == "help" {
             return; // clap's own
         }
-        let (short, long) = (
-            command.render_help().to_string(),
-            command.render_long_help().to_string(),
-        );
+        let short = command.render_help().to_string();
+        let long = command.render_long_help().to_string();
         for help in [&short, &long] {
             assert!(
                 !help.contains("kv-client") && !help.contains("kv-node"),

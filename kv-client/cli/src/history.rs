@@ -88,8 +88,11 @@ impl Session {
 
     async fn pages(&self, args: &HistoryArgs) -> Result<History, Failure> {
         let mut request = HistoryRequest::key(args.key.clone());
-        (request.is_prefix, request.since, request.until) = (args.prefix, args.since, args.until);
-        (request.keys, request.with_values) = (args.keys.into(), args.diff);
+        request.is_prefix = args.prefix;
+        request.since = args.since;
+        request.until = args.until;
+        request.keys = args.keys.into();
+        request.with_values = args.diff;
         let limit = if args.limit == 0 {
             usize::MAX
         } else {

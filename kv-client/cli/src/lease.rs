@@ -264,7 +264,8 @@ impl Session {
     }
 
     fn renewed(&self, id: i64, answer: &LeaseKeepAliveResponse) -> Outcome {
-        let (header, ttl) = (answer.header.unwrap_or_default(), answer.ttl);
+        let header = answer.header.unwrap_or_default();
+        let ttl = answer.ttl;
         if ttl <= 0 {
             return Err(not_found(id));
         }

@@ -204,7 +204,8 @@ mod tests {
 
     /// All lines, from a reader that returns `piece` bytes at a time.
     fn lines(bytes: impl Read, piece: usize) -> io::Result<Vec<String>> {
-        let (mut input, mut encoding) = (BufReader::with_capacity(piece, bytes), Encoding::Unknown);
+        let mut input = BufReader::with_capacity(piece, bytes);
+        let mut encoding = Encoding::Unknown;
         std::iter::from_fn(|| encoding.read_line(&mut input).transpose()).collect()
     }
 

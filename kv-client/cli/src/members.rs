@@ -210,7 +210,8 @@ impl Session {
     }
 
     fn members(&self, answer: &MemberListResponse) -> Outcome {
-        let (header, members) = (answer.header.as_ref(), &answer.members);
+        let header = answer.header.as_ref();
+        let members = &answer.members;
         self.show_or(
             WriteOut::Table,
             Forms::new(|| json::members(header, members), || member_lines(members))
@@ -274,7 +275,8 @@ impl Session {
 
     /// Transfers leadership. Also returns the old leader.
     async fn transfer(&self, id: u64) -> Result<(u64, MoveLeaderResponse), Failure> {
-        let (mut failure, mut known) = (None, None);
+        let mut failure = None;
+        let mut known = None;
         for endpoint in &self.endpoints {
             let status = match self.client.status(endpoint).await {
                 Ok(status) => status,
@@ -283,7 +285,8 @@ impl Session {
                     continue;
                 }
             };
-            let (leader, header) = (status.leader, status.header);
+            let leader = status.leader;
+            let header = status.header;
             let member = header.as_ref().map_or(0, |header| header.member_id);
             known = Some((leader, MoveLeaderResponse { header }));
             if member != leader {

@@ -296,7 +296,8 @@ impl Migration {
     }
 
     async fn copy_responses(&mut self, responses: Vec<Result<WatchItem, Error>>) -> Result<(), Failure> {
-        let (mut parts, mut last) = (Parts::default(), None);
+        let mut parts = Parts::default();
+        let mut last = None;
         for response in responses {
             match response.map_err(not_followed)? {
                 WatchItem::Events { events, .. } => {

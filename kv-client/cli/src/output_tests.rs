@@ -11,7 +11,8 @@ use crate::json;
 use crate::text::Notation;
 
 fn kv(key: &'static [u8], value: &'static [u8], lease: i64) -> KeyValue {
-    let (key, value) = (key.into(), value.into());
+    let key = key.into();
+    let value = value.into();
     KeyValue {
         key,
         value,

@@ -136,7 +136,8 @@ fn severity<'a>(cluster: &Cluster, findings: impl Iterator<Item = &'a Finding>) 
 }
 
 fn as_json(cluster: &Cluster, copies: &Copies, findings: &[Finding]) -> String {
-    let (mut all, mut more) = (json!(cluster), json!(copies));
+    let mut all = json!(cluster);
+    let mut more = json!(copies);
     if let (Some(all), Some(more)) = (all.as_object_mut(), more.as_object_mut()) {
         all.append(more);
     }

@@ -161,7 +161,8 @@ mod tests {
         let mut pipe = pipe::OpenOptions::new().open_receiver(&path).unwrap();
         // The process in the background keeps the pipe open for as long as it runs.
         let line = format!("(echo; exec sleep 600) >{} & wait", path.display());
-        let (script, mut interrupts) = (Program::of_shell(&line.into()), Interrupts::listen().unwrap());
+        let script = Program::of_shell(&line.into());
+        let mut interrupts = Interrupts::listen().unwrap();
         tokio::select! {
             code = script.run_until_asked([], &mut interrupts, true) => panic!("ended: {code:?}"),
             started = pipe.read_u8() => assert_eq!(started.unwrap(), b'\n'),

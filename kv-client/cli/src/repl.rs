@@ -82,7 +82,8 @@ async fn prompt(commands: &Commands, global: &Global, execute: Execute) -> Outco
 /// Runs the lines of a file or pipe. The exit code is that of the last command that failed.
 async fn script(commands: &Commands, global: &Global, execute: Execute) -> Outcome {
     let stopped = |what: String| Failure::usage(what, "earlier commands have run; later commands have not");
-    let (mut lines, mut exit) = (SharedStdin::for_commands(), Exit::Ok);
+    let mut lines = SharedStdin::for_commands();
+    let mut exit = Exit::Ok;
     while let Some(line) = tokio::task::block_in_place(|| lines.next_line())
         .map_err(|error| stopped(format!("a line of standard input cannot be read: {error}")))?
     {

@@ -132,7 +132,8 @@ async fn held(config: Config) -> Option<Vec<Permission>> {
 
 impl Right {
     fn is_in(&self, permission: &Permission) -> bool {
-        let (first, end) = (&permission.key[..], &permission.range_end[..]);
+        let first = &permission.key[..];
+        let end = &permission.range_end[..];
         let has_keys = match &self.range_end[..] {
             _ if self.key < first => false,
             _ if end == ZERO => true,

@@ -113,7 +113,8 @@ pub(super) fn read(lines: &mut dyn Lines, mut prompt: Option<&mut dyn Write>) ->
         number: 0,
         bytes: 0,
     };
-    let (mut script, mut requests) = (Script::default(), Requests::new());
+    let mut script = Script::default();
+    let mut requests = Requests::new();
     let mut add = |(part, number, line): (Part, usize, String)| {
         let added = script.add(part, line.trim(), &mut requests);
         added.map_err(|error| error.at(number, &line))

@@ -127,7 +127,8 @@ impl Session {
             .expect("it is small");
         let mut now = self.client.change_standby(cutover.into()).await?;
         errln!("Waiting for the last writes of the primary");
-        let (mut shown, mut shown_at) = (String::new(), Instant::now());
+        let mut shown = String::new();
+        let mut shown_at = Instant::now();
         while now.has_cutover {
             tokio::time::sleep(LOOK_INTERVAL).await;
             now = self.client.standby().await.map_err(|error| {

@@ -98,7 +98,8 @@ impl Session {
     async fn follow(&self, terminal: &mut ratatui::DefaultTerminal) -> Outcome {
         let mut screen = Screen::default();
         let mut keys = keys();
-        let (mut reports, mut usages) = (self.reports(), self.usages());
+        let mut reports = self.reports();
+        let mut usages = self.usages();
         // A backup can take minutes. Meanwhile, the screen is updated, and keys work.
         let mut actions: FuturesUnordered<LocalBoxFuture<'_, Result<String, Failure>>> =
             FuturesUnordered::new();

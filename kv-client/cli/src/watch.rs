@@ -222,7 +222,8 @@ async fn run_for_each(program: &Program, events: &[Event]) -> Result<(), Failure
         ];
         let variables = variables.map(|(name, value)| (name, OsString::from(value)));
         let code = program.run(variables).await.map_err(|mut failure| {
-            let (key, revision) = (text::key(&kv.key), kv.mod_revision);
+            let key = text::key(&kv.key);
+            let revision = kv.mod_revision;
             failure.what = format!(
                 "the change of {key:.100} at revision {revision} was not handled: {}",
                 failure.what

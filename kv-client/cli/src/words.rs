@@ -55,7 +55,8 @@ pub(super) fn is_space(c: char) -> bool {
 /// Splits a line at the characters that are `is_space`, except within quotes.
 pub(super) fn split(line: &str, is_space: fn(char) -> bool) -> Result<Words, WordError> {
     let mut found = Words::default();
-    let (mut has_flags, mut open) = (true, None);
+    let mut has_flags = true;
+    let mut open = None;
     let mut rest = line.trim_start_matches(is_space);
     while !rest.is_empty() {
         if found.words.len() == WORDS_MAX {
@@ -101,7 +102,8 @@ fn flag_length(text: &str) -> usize {
 pub(super) fn quoted(text: &str) -> Result<(Vec<u8>, &str), WordError> {
     let mut chars = text.chars();
     let quote = chars.next().unwrap_or('"');
-    let (mut bytes, mut rest) = (Vec::new(), chars.as_str());
+    let mut bytes = Vec::new();
+    let mut rest = chars.as_str();
     loop {
         let end = rest
             .bytes()

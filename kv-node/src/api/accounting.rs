@@ -42,7 +42,8 @@ impl<'a> Account<'a> {
         let instruments = self.node.instruments();
         if instruments.are_on() {
             let address = self.from.client_and_proxy().0.map(|client| client.to_string());
-            let (user, address) = (self.user.unwrap_or_default(), address.unwrap_or_default());
+            let user = self.user.unwrap_or_default();
+            let address = address.unwrap_or_default();
             instruments.clients().count(user, &address, key, is_write);
         }
     }
@@ -136,7 +137,8 @@ impl PendingWrite<'_> {
         match result {
             // Its comparisons are the node's own. For the client, this is an error.
             Ok((_, Response::Txn { succeeded: false, .. })) if has_purpose => self.log(None, None, |line| {
-                (line.outcome, line.error) = ("refused", Some("changed"));
+                line.outcome = "refused";
+                line.error = Some("changed");
             }),
             Ok((revision, response)) => {
                 self.log(None, Some(response), |line| line.revision = Some(*revision))
@@ -211,7 +213,8 @@ fn describe(command: &Command, response: Option<&Response>, line: &mut Line<'_>)
         }
         Command::LeaseRevoke(revoke) => line.detail = Some(format!("lease {:016x}", revoke.id)),
         Command::Alarm(change) => {
-            let (alarm, verb) = (change.alarm, if change.raise { "raised" } else { "disarmed" });
+            let alarm = change.alarm;
+            let verb = if change.raise { "raised" } else { "disarmed" };
             line.detail = Some(format!("{:?} of member {:x} {verb}", alarm.kind, alarm.member_id));
         }
         Command::As { .. } | Command::LeaseRenew(_) | Command::LeaseExpire(_) | Command::Standby(_) => {}

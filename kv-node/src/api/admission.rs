@@ -188,7 +188,8 @@ impl Admission {
         if probes::is_for_peers(request.uri()) {
             return probes::not_found(request).await;
         }
-        let (client, need) = (Client::of(request.headers()), Need::of(request.uri().path()));
+        let client = Client::of(request.headers());
+        let need = Need::of(request.uri().path());
         let has_choice = need != Need::Node && matches!(client, Client::EtcdGo | Client::Quorate);
         let start_wait = match client {
             Client::Http => Duration::ZERO,

@@ -29,7 +29,8 @@ pub(super) enum BodyError {
 
 /// Reads a complete body. What has arrived extends the deadline, so a slow link is enough, but a client that trickles is not.
 pub(super) async fn whole(mut body: Body, bytes_max: usize, deadline: Instant) -> Result<Bytes, BodyError> {
-    let (mut pieces, mut bytes) = (Vec::<Bytes>::new(), 0);
+    let mut pieces = Vec::<Bytes>::new();
+    let mut bytes = 0;
     loop {
         let earned = Duration::from_secs((bytes / BYTES_PER_SECOND_MIN) as u64);
         let until = (deadline + earned).min(deadline.max(Instant::now() + STANDSTILL_MAX));

@@ -131,7 +131,8 @@ impl Browsers {
     }
 
     fn judge<B>(&self, request: &Request<B>) -> Admission {
-        let (uri, headers) = (request.uri(), request.headers());
+        let uri = request.uri();
+        let headers = request.headers();
         let origin = headers.get(header::ORIGIN);
         let shared = origin.and_then(|origin| self.shared_with(origin));
         let is_welcome = shared.is_some() && self.hosts.is_empty();
@@ -184,7 +185,8 @@ impl Browsers {
 
     /// Whether the host name in the request is accepted.
     fn knows_host<B>(&self, request: &Request<B>) -> bool {
-        let (uri, headers) = (request.uri(), request.headers());
+        let uri = request.uri();
+        let headers = request.headers();
         // With TLS, the browser has checked the name in the certificate. Browsers use HTTP/2 only with TLS.
         if request.version() >= Version::HTTP_2 || is_probe(uri) {
             return true;

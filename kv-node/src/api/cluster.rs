@@ -111,7 +111,8 @@ async fn lead(
         return Problem::bad_request("bad_id", "expected a member ID in hexadecimal").into_response();
     };
     session.account().log(MOVE_LEADER, None, |line| {
-        (line.outcome, line.detail) = ("allowed", Some(format!("member {member:x}")));
+        line.outcome = "allowed";
+        line.detail = Some(format!("member {member:x}"));
     });
     match cluster.overview.lead(member).await {
         true => StatusCode::NO_CONTENT.into_response(),
@@ -276,7 +277,8 @@ async fn trace(State(cluster): State<Cluster>, request: Request<Body>) -> Respon
     let key = format!("{TRACE_PREFIX}{:016x}", rand::random::<u64>());
     // In a task, so that the key is deleted even if the client disconnects.
     let writing = {
-        let (cluster, key) = (cluster.clone(), key.clone());
+        let cluster = cluster.clone();
+        let key = key.clone();
         tokio::spawn(async move { cluster.write(&session, &key).await })
     };
     let written = writing

@@ -175,7 +175,8 @@ const fn row(code: Code, http: StatusCode, name: &'static str, message: &'static
 }
 
 const fn unknown(name: &'static str, message: &'static str) -> Row {
-    let (code, http) = (Code::Unavailable, StatusCode::GATEWAY_TIMEOUT);
+    let code = Code::Unavailable;
+    let http = StatusCode::GATEWAY_TIMEOUT;
     Row {
         code,
         http,

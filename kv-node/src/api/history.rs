@@ -61,7 +61,8 @@ pub(super) fn page(node: &Node, request: &Request) -> Result<History, StoreFault
     let settle = settled_times(node)?;
     let mut later_ms = u64::MAX;
     let mut page = History::default();
-    (page.revision, page.compacted) = (store.revision(), store.compacted().max(0));
+    page.revision = store.revision();
+    page.compacted = store.compacted().max(0);
     let limit = request.limit.min(LISTED_KEYS_MAX / request.keys.max(1));
     let mut bytes = 0;
     // One more, to know whether there is another page.
@@ -115,7 +116,8 @@ fn newest(store: &Store, request: &Request, current: i64, limit: usize) -> BTree
         }
         true
     };
-    let (through, mut next) = (current.min(*request.revisions.end()), Some(request.key.clone()));
+    let through = current.min(*request.revisions.end());
+    let mut next = Some(request.key.clone());
     while let Some(from) = next {
         let keys = KeyRange::new(&from, &request.range_end);
         next = store.with_state(|state| state.visit_writes(keys, KEYS_PER_SLICE, through, &mut visit));
@@ -133,7 +135,8 @@ impl Writes {
         *count += 1;
         if self.listed.len() < keys_max {
             let mut change = Change::default();
-            (change.action, change.key) = (action.to_owned(), excerpt(key, KEY_BYTES_MAX));
+            change.action = action.to_owned();
+            change.key = excerpt(key, KEY_BYTES_MAX);
             change.cut = key.len() > KEY_BYTES_MAX;
             self.listed.push((change, write));
         }
@@ -152,7 +155,8 @@ fn add_values(
     }
     let own = Some(write.at).filter(|_| write.version > 0);
     let read = |at: Option<kv_core::Revision>| at.map(|at| store.put_at(at)).transpose().map(Option::flatten);
-    let (before, after) = (read(write.previous)?, read(own)?);
+    let before = read(write.previous)?;
+    let after = read(own)?;
     describe(
         change,
         [&before, &after].map(|kv| kv.as_ref().map(|kv| &kv.value[..])),
@@ -170,7 +174,8 @@ fn add_values(
 }
 
 fn author(authorship: Option<Authorship>, with_addresses: bool) -> (history::Author, Option<history::Mark>) {
-    let (mut shown, mut rewrite) = (history::Author::default(), None);
+    let mut shown = history::Author::default();
+    let mut rewrite = None;
     let kind = match authorship.map(|known| known.author) {
         Some(Author::Client { user, address }) => {
             shown.user = Some(user.into_string()).filter(|user| !user.is_empty());
@@ -180,7 +185,8 @@ fn author(authorship: Option<Authorship>, with_addresses: bool) -> (history::Aut
                 .split_whitespace()
                 .filter(|_| with_addresses)
                 .map(str::to_owned);
-            (shown.address, shown.through) = (addresses.next(), addresses.next());
+            shown.address = addresses.next();
+            shown.through = addresses.next();
             "client"
         }
         Some(Author::Expiry { lease }) => {

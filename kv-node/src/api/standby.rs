@@ -56,7 +56,8 @@ async fn changes(
         let Query(from) = from.map_err(|_| {
             Problem::bad_request("bad_query", "the query needs the numbers revision and index")
         })?;
-        let (node, deadline) = (session.node(), Instant::now() + CHANGES_WAIT);
+        let node = session.node();
+        let deadline = Instant::now() + CHANGES_WAIT;
         while node.store().revision() == from.revision && from.index > 0 && Instant::now() < deadline {
             tokio::time::sleep(CHANGES_PAUSE).await;
         }

@@ -143,7 +143,8 @@ impl CopyFlags {
                 let user = self.standby_user.as_deref().filter(|user| !user.is_empty());
                 config.credentials = user.map(|user| Credentials::new(user, None));
                 config.tls.ca.clone_from(&self.standby_cacert);
-                (config.tls.cert, config.tls.key) = (self.standby_cert.clone(), self.standby_key.clone());
+                config.tls.cert = self.standby_cert.clone();
+                config.tls.key = self.standby_key.clone();
                 config.request_timeout = Upstream::REQUEST_TIMEOUT;
                 let endpoints = config.endpoints.clone();
                 let client = Client::new(config).map_err(|error| invalid(error.to_string()))?;

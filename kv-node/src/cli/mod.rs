@@ -428,7 +428,8 @@ impl Args {
             (None, Some(member)) => remembered::restarted(member, flags, !self.join.is_empty()),
             (None, None) => flags,
         };
-        let (client_urls, peer_urls) = (own.client.urls.clone(), own.peer.urls.clone());
+        let client_urls = own.client.urls.clone();
+        let peer_urls = own.peer.urls.clone();
         if peer_urls.iter().any(|url| url.starts_with("unix"))
             || listen_peer.iter().any(|place| place.is_socket)
         {
@@ -525,7 +526,8 @@ impl Args {
     }
 
     fn retention(&self) -> Result<Option<Retention>, ConfigError> {
-        let (mode, kept) = (&self.auto_compaction_mode, &self.auto_compaction_retention);
+        let mode = &self.auto_compaction_mode;
+        let kept = &self.auto_compaction_retention;
         Retention::parse(mode, kept).or_else(|error| {
             // etcd takes the nanoseconds as the number of revisions, which no cluster reaches.
             if mode == "revision" && kv_process::duration::parse(kept).is_some() {
@@ -644,7 +646,8 @@ impl Args {
 }
 
 pub(crate) fn unsupported_wal_dir(dir: &Path, why: &'static str) -> ConfigError {
-    let (name, value) = ("wal-dir", dir.display().to_string());
+    let name = "wal-dir";
+    let value = dir.display().to_string();
     ConfigError::Unsupported { name, value, why }
 }
 

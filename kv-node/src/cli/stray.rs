@@ -16,7 +16,8 @@ pub(super) fn default_dir(dir: PathBuf, written: Option<&str>) -> Result<PathBuf
     let Some(written) = written.filter(|written| clean(written) != *written) else {
         return Ok(dir);
     };
-    let (earlier, dir) = (format!("{written}.{EXTENSION}"), dir.to_string_lossy());
+    let earlier = format!("{written}.{EXTENSION}");
+    let dir = dir.to_string_lossy();
     let mut warn = |warning| tracing::warn!("{warning}");
     Ok(settings::path("--name", &earlier, &dir, &mut warn)?.into())
 }

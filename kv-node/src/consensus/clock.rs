@@ -66,7 +66,8 @@ impl ClusterClock {
         let mut state = self.state.lock();
         planted!("lease-clock-counts-twice" => return state.base_ms = clock_ms);
         if state.led_term != Some(term) {
-            (state.base_ms, state.at) = (clock_ms, at);
+            state.base_ms = clock_ms;
+            state.at = at;
         }
     }
 

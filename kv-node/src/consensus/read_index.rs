@@ -374,7 +374,8 @@ impl Rounds {
 
     /// A confirmed index from the leader.
     async fn round(&mut self) -> Result<u64, ReadBarrierError> {
-        let (rounds, timeout) = (&*self, deadlines(&self.leadership).round());
+        let rounds = &*self;
+        let timeout = deadlines(&self.leadership).round();
         let attempt = |leader| async move {
             let began = Instant::now();
             match tokio::time::timeout(timeout, rounds.attempt(leader)).await {

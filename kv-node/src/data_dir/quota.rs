@@ -222,7 +222,8 @@ impl Space {
         }
         loop {
             self.look(dir.as_ref(), free_bytes(dir.as_ref()));
-            let (used_bytes, quota_bytes) = (self.used_bytes(), self.quota_bytes);
+            let used_bytes = self.used_bytes();
+            let quota_bytes = self.quota_bytes;
             let is_near = is_near_quota(used_bytes, quota_bytes, has_warned);
             if is_near && !has_warned {
                 tracing::warn!(

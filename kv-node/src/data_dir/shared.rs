@@ -178,7 +178,8 @@ mod tests {
             let path = shared.path().join(format!("{PREFIX}{}", index + 1));
             DataDir::open(&path).unwrap().save(identity).unwrap();
         }
-        let (mut running, mut ids) = (Vec::new(), Vec::new());
+        let mut running = Vec::new();
+        let mut ids = Vec::new();
         for (name, host) in nodes {
             let (_, dir) = super::take(shared.path(), name, &[format!("http://{host}:2380")]).unwrap();
             ids.push(dir.load().unwrap().unwrap().node_id);
@@ -212,7 +213,8 @@ mod tests {
 
     #[test]
     fn members_that_were_removed_while_they_were_down_come_last() {
-        let (before, after) = ([1, 2, 3, 4, 5], [3, 4, 5]);
+        let before = [1, 2, 3, 4, 5];
+        let after = [3, 4, 5];
         let members = before.map(|id| member(id, if id < 3 { &before[..] } else { &after[..] }));
         let nodes = [
             ("replica1", "host1"),
@@ -244,7 +246,9 @@ mod tests {
     fn each_takes_its_own_and_members_come_back_first() {
         let shared = tempfile::tempdir().unwrap();
         let take = || take(shared.path()).unwrap();
-        let (one, two, three) = (take(), take(), take());
+        let one = take();
+        let two = take();
+        let three = take();
         assert_eq!(
             [name(&one), name(&two), name(&three)],
             ["node-1", "node-2", "node-3"]

@@ -104,7 +104,8 @@ pub(super) fn open(frame: &[u8]) -> Result<(u8, &[u8]), FormatError> {
     let Some((&[version, c0, c1, c2, c3], body)) = frame.split_first_chunk::<HEADER_BYTES>() else {
         return Err(FormatError::TooShort(frame.len()));
     };
-    let (found, expected) = (checksum(version, body), u32::from_le_bytes([c0, c1, c2, c3]));
+    let found = checksum(version, body);
+    let expected = u32::from_le_bytes([c0, c1, c2, c3]);
     if found != expected {
         return Err(FormatError::Checksum { found, expected });
     }

@@ -24,7 +24,8 @@ impl Values for Memory {
 
 /// Applies a command twice to a state with two keys, one of which has a lease, and then expires all leases.
 pub(crate) fn apply(command: &Command) {
-    let (mut state, mut memory) = (State::new(), Memory::default());
+    let mut state = State::new();
+    let mut memory = Memory::default();
     let put = |key: &'static str, lease| {
         Command::Put(Put {
             key: key.into(),

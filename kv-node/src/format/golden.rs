@@ -65,7 +65,8 @@ impl Golden {
         write: impl Fn(&T) -> String,
         read: impl Fn(&str) -> Result<T, String>,
     ) {
-        let (file, written) = (self.file, write(value));
+        let file = self.file;
+        let written = write(value);
         let Some(kept) = self.kept.remove(name) else {
             let _ = writeln!(self.missing, "{name} = {written}");
             return;
@@ -252,8 +253,11 @@ fn json() {
     let mut identity = Identity::new(2);
     golden.json("Identity new", &identity);
     identity.hold(ballot.clone());
-    (identity.cluster_id, identity.members) = (Some(7), members.clone());
-    (identity.log_created, identity.claim, identity.restored) = (true, 9, Some("hash".to_owned()));
+    identity.cluster_id = Some(7);
+    identity.members = members.clone();
+    identity.log_created = true;
+    identity.claim = 9;
+    identity.restored = Some("hash".to_owned());
     golden.json("Identity", &identity);
     identity.leaving = true;
     golden.json("Identity leaving", &identity);

@@ -221,7 +221,8 @@ mod tests {
             unix_ms: 1 << 40,
             author,
         };
-        let (user, address) = ("ada".into(), "10.0.0.1".into());
+        let user = "ada".into();
+        let address = "10.0.0.1".into();
         let authors = vec![author(2, kv_core::Author::Client { user, address })];
         let copy = LogCommand::Copy { command, authors };
         let frame = encode_command(&copy).unwrap();

@@ -219,7 +219,8 @@ fn ranges() -> Vec<Range> {
 }
 
 fn auth_commands() -> Vec<AuthCommand> {
-    let (user, role) = (|| "alice".to_owned(), || "reader".to_owned());
+    let user = || "alice".to_owned();
+    let role = || "reader".to_owned();
     let password = || Some(PasswordHash("$argon2id$".to_owned()));
     let granted = permissions()
         .into_iter()

@@ -75,7 +75,8 @@ impl Node {
     /// # Errors
     /// If the store cannot be read, or is being filled from a backup.
     pub(crate) async fn changes(&self, from: Position) -> Result<Option<Changes>, String> {
-        let (store, read_ms) = (self.store().clone(), self.unix_ms());
+        let store = self.store().clone();
+        let read_ms = self.unix_ms();
         let read = spawn_blocking(move || {
             let is_seeding = || matches!(store.with_state(role), Role::Seeding { .. });
             let was_seeding = is_seeding();

@@ -99,7 +99,8 @@ impl Faults {
     fn dial(&self, real: Dial) -> Dial {
         let faults = self.clone();
         Arc::new(move |endpoint: Endpoint, connector| {
-            let (faults, uri) = (faults.clone(), endpoint.uri().clone());
+            let faults = faults.clone();
+            let uri = endpoint.uri().clone();
             let transport = real(endpoint, connector);
             BoxCloneSyncService::new(tower::service_fn(move |request| {
                 send(faults.clone(), uri.clone(), transport.clone(), request)

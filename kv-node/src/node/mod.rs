@@ -420,7 +420,8 @@ impl Node {
     pub fn status(&self) -> Status {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let (store, space) = (&self.inner.store, &self.inner.space);
+        let store = &self.inner.store;
+        let space = &self.inner.space;
         let mut errors = Vec::new();
         if let Err(fatal) = &metrics.running_state {
             errors.push(fatal.to_string());

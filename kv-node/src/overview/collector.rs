@@ -77,7 +77,8 @@ impl Json {
             copies,
         } = merge(gathered);
         // The types of a report cannot get new fields, because programs construct them.
-        let (mut report, mut more) = (json!(cluster), json!(copies));
+        let mut report = json!(cluster);
+        let mut more = json!(copies);
         if let (Some(report), Some(more)) = (report.as_object_mut(), more.as_object_mut()) {
             report.append(more);
         }
@@ -146,7 +147,8 @@ impl Overview {
     async fn collect(&self) {
         let mut metrics = Roles::of(&self.0.node.inner.raft);
         let mut memory = Memory::default();
-        let (began, mut counted_since) = (Instant::now(), Instant::now());
+        let began = Instant::now();
+        let mut counted_since = Instant::now();
         let mut busiest = Vec::new();
         let mut leader = None;
         // A leader that has lost its quorum must not delay the first report.

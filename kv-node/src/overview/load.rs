@@ -31,7 +31,8 @@ impl Overview {
         let mut others = self.members();
         others.remove(&ids.member_id);
         let asked = others.iter().map(|(id, (member, _))| async move {
-            let (url, to) = (member.address()?, (ids.cluster_id, id));
+            let url = member.address()?;
+            let to = (ids.cluster_id, id);
             let call = self.0.client.call::<Rates>(url, LOAD, &to, ANSWER_WITHIN);
             timeout(ANSWER_WITHIN, call).await.ok()?.ok()
         });

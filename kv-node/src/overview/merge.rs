@@ -350,10 +350,8 @@ fn load(now: &StateResponse, before: &StateResponse) -> Option<Load> {
             .map(|(now, before)| now.saturating_sub(before))
             .collect()
     };
-    let (writes, reads) = (
-        since(&now.writes, &before.writes),
-        since(&now.reads, &before.reads),
-    );
+    let writes = since(&now.writes, &before.writes);
+    let reads = since(&now.reads, &before.reads);
     let per_s = |counts: &[u64]| counts.iter().sum::<u64>() as f64 * 1000.0 / passed_ms as f64;
     Some(Load {
         writes_per_s: per_s(&writes),

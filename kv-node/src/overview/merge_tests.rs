@@ -132,7 +132,8 @@ fn a_stalled_member_is_a_problem_but_leaves_the_leader_in_office() {
         let report = leader.report.as_mut().unwrap();
         report.failure_tolerance = 1 - stalled.len() as i64;
         for &at in stalled {
-            (report.members[at].health, report.members[at].is_stalled) = (MemberHealth::CatchingUp, true);
+            report.members[at].health = MemberHealth::CatchingUp;
+            report.members[at].is_stalled = true;
         }
         let merged = merge(&gathered);
         assert_eq!((merged.leader.as_deref(), &*merged.summary), (Some("2"), summary));
@@ -184,7 +185,8 @@ fn the_summary_says_what_the_cluster_can_lose() {
 #[test]
 fn a_silence_of_unknown_length_is_a_minimum() {
     let mut gathered = cluster();
-    (gathered.members[2].latest, gathered.members[2].age) = (None, Duration::from_secs(2));
+    gathered.members[2].latest = None;
+    gathered.members[2].age = Duration::from_secs(2);
     let merged = merge(&gathered);
     let n3 = &merged.members[2];
     assert_eq!((n3.silent_for_ms, n3.silent_for_at_least), (Some(34_000), true));
@@ -200,7 +202,8 @@ fn a_silence_of_unknown_length_is_a_minimum() {
     assert_eq!(problems[0].text, "n3 has not responded for at least 89 s");
 
     // Without a leader, the reporting member at least knows for how long it has been asking.
-    (gathered.members[1].latest, gathered.members[1].age) = (None, Duration::from_secs(2));
+    gathered.members[1].latest = None;
+    gathered.members[1].age = Duration::from_secs(2);
     let silences: Vec<_> = merge(&gathered)
         .members
         .iter()
@@ -219,7 +222,8 @@ fn a_removed_member_no_longer_adds_to_the_failure_tolerance() {
         .report
         .as_mut()
         .unwrap();
-    (report.failure_tolerance, report.members[2].health) = (1, MemberHealth::Healthy);
+    report.failure_tolerance = 1;
+    report.members[2].health = MemberHealth::Healthy;
     gathered.members.pop();
     assert_eq!(
         merge(&gathered).summary,
@@ -301,7 +305,8 @@ fn a_learner_does_not_decide_who_leads() {
 #[test]
 fn a_paused_leader_leads_until_a_majority_has_given_it_up() {
     let leader = |named| merge(&naming(named)).leader;
-    let (follows, waits) = (Some(Some("1")), Some(None));
+    let follows = Some(Some("1"));
+    let waits = Some(None);
     assert_eq!(leader([None, follows, waits, follows]).as_deref(), Some("1"));
     assert_eq!(leader([None, waits, waits, follows]), None);
     // It is unknown what the other voter thinks.
@@ -342,7 +347,8 @@ fn in_an_asymmetric_partition_the_other_voters_say_who_leads() {
 fn members_of_an_older_release_are_not_silent() {
     let mut gathered = cluster();
     let old = &mut gathered.members[0];
-    (old.latest, old.is_older) = (None, true);
+    old.latest = None;
+    old.is_older = true;
     gathered.members[1].latest.as_mut().unwrap().report = None;
     gathered.members[1].latest.as_mut().unwrap().node.leader = Some("2".to_owned());
     gathered.own = 2;
@@ -374,7 +380,8 @@ fn urgent_problems_come_with_a_command_if_one_helps() {
         kind: "NOSPACE".to_owned(),
     }];
     let node = &mut gathered.members[0].latest.as_mut().unwrap().node;
-    (node.free_bytes, node.revision) = (Some(5 << 20), 70);
+    node.free_bytes = Some(5 << 20);
+    node.revision = 70;
     node.db_bytes = 1 << 30;
     let checks = [
         "log: the disk has been full for 9 s",
@@ -414,7 +421,8 @@ fn a_full_quota_needs_no_defragmentation() {
         kind: "NOSPACE".to_owned(),
     }];
     let node = &mut gathered.members[0].latest.as_mut().unwrap().node;
-    (node.free_bytes, node.revision) = (Some(5 << 30), 70);
+    node.free_bytes = Some(5 << 30);
+    node.revision = 70;
     let problem = &merge(&gathered).problems[0];
     assert_eq!(problem.command.as_deref(), Some("quorate compact 70"));
 }

@@ -39,7 +39,8 @@ impl Overview {
 
     /// The figures of which a trend is kept.
     pub(super) fn sample(&self) -> Sample {
-        let (node, machine) = (&self.0.node, &self.0.machine);
+        let node = &self.0.node;
+        let machine = &self.0.machine;
         Sample {
             at: tokio::time::Instant::now(),
             writes: node.instruments().writes().total(),
@@ -56,7 +57,8 @@ impl Overview {
 
     /// The state without the parts for watchers.
     pub(super) fn own_at(&self, now: &Sample) -> StateResponse {
-        let (node, instruments) = (&self.0.node, self.0.node.instruments());
+        let node = &self.0.node;
+        let instruments = self.0.node.instruments();
         let status = node.status();
         let wal = node.wal();
         let first = wal.purged().map_or(1, |purged| purged.index + 1);
@@ -123,7 +125,8 @@ impl Overview {
     }
 
     fn evidence(&self, now: &Sample, revision: i64) -> Evidence {
-        let (node, machine) = (&self.0.node, &self.0.machine);
+        let node = &self.0.node;
+        let machine = &self.0.machine;
         let (log_disk, store_disk) = node.inner.progress.lock().disk_waits();
         let storage_faults = StorageFaults {
             is_log_full: node.wal().stats().stalled_for.is_some(),
@@ -175,10 +178,12 @@ impl Overview {
 /// The latest terms in a log from `first` to `last`, each with its first entry. `term_at` returns the term of an entry.
 fn terms(first: u64, last: Position, term_at: impl Fn(u64) -> Option<u64>) -> Vec<Term> {
     let mut terms = Vec::new();
-    let (mut index, mut term) = (last.index, last.term);
+    let mut index = last.index;
+    let mut term = last.term;
     while terms.len() < TERMS_MAX && index >= first {
         // Terms never decrease, so the beginning of this one can be found by bisection.
-        let (mut low, mut high) = (first, index);
+        let mut low = first;
+        let mut high = index;
         while low < high {
             let middle = low.midpoint(high);
             if term_at(middle).is_some_and(|found| found < term) {

@@ -133,7 +133,8 @@ fn progress(node: &Node) -> (Option<u64>, Option<u64>) {
 fn observe(node: &Node) -> Observation {
     // These read the metrics, too. So they must run before, or a writer that arrives in between would wait forever.
     let responds = (node.inner.leadership.current() == Leader::Here).then(|| node.membership().responds());
-    let (leader, raised) = (node.leader(), node.alarms());
+    let leader = node.leader();
+    let raised = node.alarms();
     let is_heard = |term| responds.is_some() || node.inner.leadership.has_heard(term);
     let metrics = node.inner.raft.server_metrics();
     let metrics = metrics.borrow_watched();
@@ -316,7 +317,8 @@ mod tests {
             silent: [3].into(),
             ..seen(Some((4, "n2")), &members, responds)
         };
-        let (following, leading) = (noted(None), noted(Some(&[(3, false)])));
+        let following = noted(None);
+        let leading = noted(Some(&[(3, false)]));
         assert!(texts(&following, &leading).is_empty());
         // A leader without a quorum does not know who responds.
         assert!(texts(&leading, &noted(Some(&[]))).is_empty());

@@ -42,7 +42,8 @@ impl Overview {
         Code::ALL
             .iter()
             .for_each(|code| metrics::found(code.name(), "", false));
-        let (mut memory, mut published) = (Memory::default(), Published::default());
+        let mut memory = Memory::default();
+        let mut published = Published::default();
         let mut asked_at = None;
         self.observe();
         loop {

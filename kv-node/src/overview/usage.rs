@@ -58,14 +58,16 @@ impl Largest {
     /// Visits all keys, unless that was done lately.
     pub(super) async fn of(&self, store: &Store) -> Vec<Size> {
         let mut found = self.0.lock().await;
-        let (revision, began) = (store.revision(), Instant::now());
+        let revision = store.revision();
+        let began = Instant::now();
         if let Some(found) = found
             .as_ref()
             .filter(|found| found.revision == revision || began < found.fresh_until)
         {
             return found.sizes.clone();
         }
-        let (mut sums, mut next) = (Sums::default(), Some(Bytes::new()));
+        let mut sums = Sums::default();
+        let mut next = Some(Bytes::new());
         while let Some(from) = next {
             next = store.with_state(|state| {
                 state.visit_sizes(&from, KEYS_PER_SLICE, |key, bytes| sums.add(key, bytes))
@@ -116,8 +118,9 @@ impl Sums {
                 continue;
             }
             let mut size = Size::default();
-            (size.prefix, size.keys, size.bytes) =
-                (String::from_utf8_lossy(&prefix).into_owned(), keys, bytes);
+            size.prefix = String::from_utf8_lossy(&prefix).into_owned();
+            size.keys = keys;
+            size.bytes = bytes;
             self.largest.push(size);
             self.largest
                 .sort_by_key(|size| (Reverse(size.bytes), size.prefix.len()));

@@ -102,7 +102,8 @@ mod tests {
         let (sender, mut queue) = mpsc::channel(8);
         let (readable, _) = broadcast::channel::<()>(1);
         for request in 0..8 {
-            let (sender, mut readable) = (sender.clone(), readable.subscribe());
+            let sender = sender.clone();
+            let mut readable = readable.subscribe();
             tokio::spawn(async move {
                 readable.recv().await.unwrap();
                 tokio::spawn(async move { sender.send(request).await.unwrap() });

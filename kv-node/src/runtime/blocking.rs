@@ -72,7 +72,8 @@ pub(crate) async fn on_own_thread(task: BoxFuture<'static, ()>) {
     if is_alone() {
         return task.await;
     }
-    let (runtime, dropped) = (Handle::current(), CancellationToken::new());
+    let runtime = Handle::current();
+    let dropped = CancellationToken::new();
     // A runtime that shuts down drops its tasks, and then waits for this thread.
     let _guard = dropped.clone().drop_guard();
     let until_dropped = async move {

@@ -119,7 +119,8 @@ impl Keys {
 
     /// Makes `around` a range that also contains these keys.
     pub(crate) fn widen(around: &mut Option<Keys>, key: &[u8], range_end: &[u8]) {
-        let (start, last) = (&key[..key.len().min(TEXT_BYTES_MAX)], key.max(range_end));
+        let start = &key[..key.len().min(TEXT_BYTES_MAX)];
+        let last = key.max(range_end);
         let end = match range_end {
             [0] => Bytes::from_static(&[0]),
             _ => kv_core::prefix_end(&last[..last.len().min(TEXT_BYTES_MAX)]),

@@ -173,7 +173,8 @@ fn describe_process() {
 
 /// Records a heartbeat from the leader `from` to another member: its round trip, if it was answered.
 pub(crate) fn heartbeat(from: u64, to: u64, round_trip: Option<Duration>) {
-    let (from, to) = (format!("{from:x}"), format!("{to:x}"));
+    let from = format!("{from:x}");
+    let to = format!("{to:x}");
     let is_active = if round_trip.is_some() { 1.0 } else { 0.0 };
     gauge!(ACTIVE_PEERS, "Local" => from, "Remote" => to.clone()).set(is_active);
     match round_trip {

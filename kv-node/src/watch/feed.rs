@@ -125,7 +125,8 @@ impl Feed {
             return Err(AddError::TooMany);
         }
         let mut board = self.hub.board();
-        let (key, published) = (WatchKey(board.number()), board.published);
+        let key = WatchKey(board.number());
+        let published = board.published;
         let next = if spec.start_revision == 0 {
             published + 1
         } else {
@@ -302,7 +303,8 @@ impl Feed {
             return Ok(());
         };
         let past = self.past(from).await;
-        (self.history_first, self.is_late) = (false, true);
+        self.history_first = false;
+        self.is_late = true;
         match past {
             Ok(past) => {
                 self.take_history(past);
@@ -332,7 +334,9 @@ impl Feed {
     }
 
     fn take_history(&mut self, past: Past) {
-        let (mut deliveries, mut last, mut through) = (Vec::new(), 0, past.through);
+        let mut deliveries = Vec::new();
+        let mut last = 0;
+        let mut through = past.through;
         for event in past.events {
             let at = event.at;
             if at.main != last && deliveries.len() >= HISTORY_EVENTS_MAX {

@@ -239,10 +239,8 @@ impl<T> Ranges<T> {
     /// Fills `last_end` for a stretch. Returns the index of the span that ends last in it.
     fn lay_tree(&mut self, stretch: Range<usize>) -> Option<usize> {
         let root = middle(&stretch)?;
-        let (left, right) = (
-            self.lay_tree(stretch.start..root),
-            self.lay_tree(root + 1..stretch.end),
-        );
+        let left = self.lay_tree(stretch.start..root);
+        let right = self.lay_tree(root + 1..stretch.end);
         let later = |a: usize, b: usize| match (&self.sorted[a].end, &self.sorted[b].end) {
             (None, _) => Ordering::Greater,
             (_, None) => Ordering::Less,

@@ -86,7 +86,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_watch_that_waits_for_its_client_holds_up_no_write() {
-        let (priority, began) = (Priority::default(), Instant::now());
+        let priority = Priority::default();
+        let began = Instant::now();
         priority.sent_late();
         priority.yield_to_watches().await;
         assert_eq!(Instant::now(), began);

@@ -71,7 +71,9 @@ impl Recent {
         }
         self.want();
         let first = self.events.partition_point(|event| event.at.main < from);
-        let (mut events, mut bytes, mut through) = (Vec::new(), 0, from);
+        let mut events = Vec::new();
+        let mut bytes = 0;
+        let mut through = from;
         for event in self.events.range(first..) {
             if event.at.main != through && bytes >= PAST_BYTES {
                 break;

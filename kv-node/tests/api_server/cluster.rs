@@ -201,7 +201,8 @@ async fn upkeep() {
 #[tokio::test]
 async fn defragmenting_says_that_a_backup_keeps_space() {
     let server = Server::start().await;
-    let (mut kv, mut maintenance) = (server.kv(), server.maintenance());
+    let mut kv = server.kv();
+    let mut maintenance = server.maintenance();
     let put = pb::PutRequest {
         key: "started".into(),
         ..Default::default()
@@ -311,7 +312,8 @@ async fn no_change_of_members_relies_on_one_that_is_silent() {
     let mut servers = Server::start_three().await;
     let at = servers.iter().position(Server::leads).unwrap();
     let leader = servers.swap_remove(at);
-    let (one, other) = (servers.pop().unwrap(), servers.pop().unwrap());
+    let one = servers.pop().unwrap();
+    let other = servers.pop().unwrap();
     // Both followers have to be started members, or the refusal has another reason.
     let is_started = |member: &kv_node::MemberInfo| !member.client_urls.is_empty();
     until("all announced", || leader.node.members().iter().all(is_started)).await;
@@ -351,7 +353,8 @@ async fn a_leader_that_is_being_left() {
     let mut servers = Server::start_three_impatient().await;
     let at = servers.iter().position(Server::leads).unwrap();
     let leader = servers.swap_remove(at);
-    let (one, other) = (servers.pop().unwrap(), servers.pop().unwrap());
+    let one = servers.pop().unwrap();
+    let other = servers.pop().unwrap();
     let put = || pb::PutRequest {
         key: "a".into(),
         ..Default::default()

@@ -94,7 +94,8 @@ async fn deletions_can_be_listed() {
         {"progress_request":{}}"#;
     let watch = server.http.post(server.url("/v3/watch")).body(body);
     let mut answers = watch.send().await.unwrap();
-    let (mut text, mut deleted) = (Vec::<u8>::new(), Vec::new());
+    let mut text = Vec::<u8>::new();
+    let mut deleted = Vec::new();
     loop {
         let Some(end) = text.iter().position(|byte| *byte == b'\n') else {
             text.extend(answers.chunk().await.unwrap().expect("the watch goes on"));

@@ -295,7 +295,9 @@ async fn json_and_grpc_give_the_same_answers() {
         assert_eq!(server.post("/v3/kv/put", request.to_string()).await.status, 200);
     }
     let pool = DescriptorPool::decode(kv_proto::FILE_DESCRIPTOR_SET).unwrap();
-    let (mut runner, requests, mut kv) = (TestRunner::deterministic(), requests(), server.kv());
+    let mut runner = TestRunner::deterministic();
+    let requests = requests();
+    let mut kv = server.kv();
     let mut refusals = 0;
     for _ in 0..CASES {
         let txn = requests.new_tree(&mut runner).unwrap().current();

@@ -80,7 +80,8 @@ async fn grants_as_etcd() {
 #[tokio::test]
 async fn a_revoked_lease_takes_its_keys_along() {
     let (server, _clock) = Server::start_with_clock().await;
-    let (mut lease, mut kv) = (server.lease(), server.kv());
+    let mut lease = server.lease();
+    let mut kv = server.kv();
     grant(&mut lease, 7, 60).await.unwrap();
     for key in ["b", "a"] {
         kv.put(put(key, 7)).await.unwrap();
@@ -142,7 +143,8 @@ async fn keepalives_are_answered_in_order_and_unknown_leases_with_0() {
 #[tokio::test]
 async fn a_lease_expires_but_not_before_its_ttl() {
     let (server, clock) = Server::start_with_clock().await;
-    let (mut lease, mut kv) = (server.lease(), server.kv());
+    let mut lease = server.lease();
+    let mut kv = server.kv();
     grant(&mut lease, 7, 60).await.unwrap();
     grant(&mut lease, 8, 61).await.unwrap();
     kv.put(put("a", 7)).await.unwrap();

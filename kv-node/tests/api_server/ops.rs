@@ -205,7 +205,8 @@ async fn without_a_quorum() {
     // meanwhile is unknown.
     let put = server.ask("PUT", "/v1/kv/a", &[], "1").await;
     let (status, error) = put.problem();
-    let (outcome, retry_after) = (put.json()["outcome"].to_string(), put.header("retry-after"));
+    let outcome = put.json()["outcome"].to_string();
+    let retry_after = put.header("retry-after");
     match error.as_str() {
         "no_leader" => assert_eq!((status, &*outcome, retry_after), (503, "\"not executed\"", "1")),
         "timed_out" => assert_eq!((status, &*outcome, retry_after), (504, "\"unknown\"", "")),

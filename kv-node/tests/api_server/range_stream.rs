@@ -28,7 +28,8 @@ fn all() -> pb::RangeRequest {
 /// Merges the pieces of a range, and returns how many there were.
 async fn merged(server: &Server, request: pb::RangeRequest) -> Result<(pb::RangeResponse, usize), Status> {
     let mut stream = server.kv().range_stream(request).await?.into_inner();
-    let (mut merged, mut count) = (pb::RangeResponse::default(), 0);
+    let mut merged = pb::RangeResponse::default();
+    let mut count = 0;
     while let Some(piece) = stream.next().await {
         let piece = piece?.range_response.unwrap();
         merged.kvs.extend(piece.kvs);

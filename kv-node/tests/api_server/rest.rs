@@ -171,7 +171,8 @@ async fn writes_return_the_previous_state() {
 }
 
 async fn keys_of_pages(server: &Server, first: &str) -> Vec<String> {
-    let (mut keys, mut path) = (Vec::new(), first.to_owned());
+    let mut keys = Vec::new();
+    let mut path = first.to_owned();
     loop {
         let page = server.get(&path).await;
         assert_eq!(page.status, 200, "{page:?}");
@@ -247,7 +248,8 @@ async fn a_page_of_large_values_ends_early() {
             .await;
     }
     let page = server.get("/v1/kv/?prefix=large/").await;
-    let (bytes, page) = (page.body.len(), page.json());
+    let bytes = page.body.len();
+    let page = page.json();
     assert_eq!(
         (page["items"].as_array().unwrap().len(), &page["remaining"]),
         (42, &json!(28))

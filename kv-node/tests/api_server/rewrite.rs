@@ -277,7 +277,8 @@ async fn a_pattern_reverts_only_its_keys_and_the_history_says_so() {
 async fn a_write_ignores_nothing_that_limits_it() {
     let server = Server::start().await;
     let written = put(&server, "app/a", "whole").await;
-    let (undo, deletion) = (format!("/v1/undo?revision={written}"), r#"{"key": "YXBwL2E="}"#);
+    let undo = format!("/v1/undo?revision={written}");
+    let deletion = r#"{"key": "YXBwL2E="}"#;
     for (method, target, headers, body) in [
         ("POST", undo.as_str(), &[][..], r#"{"dry_run": true}"#),
         ("POST", &undo, &[("if-match", "\"1\"")], ""),

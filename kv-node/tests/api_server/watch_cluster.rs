@@ -84,7 +84,8 @@ async fn watches_on_all_nodes_agree_while_the_leader_changes() {
         followers.push(follow(server, 2).await);
     }
     let leads = servers.iter().position(Server::leads).unwrap();
-    let (leader, leaders) = (servers.swap_remove(leads), followers.swap_remove(leads));
+    let leader = servers.swap_remove(leads);
+    let leaders = followers.swap_remove(leads);
     let mut kv = servers[0].kv();
     let mut acknowledged = BTreeMap::new();
     for n in 0..60 {
@@ -111,7 +112,8 @@ async fn watches_on_all_nodes_agree_while_the_leader_changes() {
         assert!(error.is_none(), "{error:?}");
         received.push(events);
     }
-    let (first, second) = (&received[0], &received[1]);
+    let first = &received[0];
+    let second = &received[1];
     assert_eq!(first, second);
     assert!(
         first.iter().map(|(revision, ..)| *revision).eq(2..=end),

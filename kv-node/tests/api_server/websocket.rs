@@ -141,7 +141,8 @@ async fn a_single_request_gets_the_response_of_a_post() {
 #[tokio::test]
 async fn the_token_is_in_the_subprotocols_or_a_cookie() {
     let server = Server::start().await;
-    let (address, root) = (&server.address, json!({"name": "root", "password": "secret"}));
+    let address = &server.address;
+    let root = json!({"name": "root", "password": "secret"});
     post(address, "auth/user/add", root.clone()).await;
     post(address, "auth/role/add", json!({"name": "root"})).await;
     post(

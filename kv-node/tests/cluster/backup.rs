@@ -23,7 +23,8 @@ async fn backup(machine: &Machine) -> Vec<u8> {
         .unwrap();
     let mut client = client.max_decoding_message_size(usize::MAX);
     let mut parts = client.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
-    let (mut file, mut remaining) = (Vec::new(), Vec::new());
+    let mut file = Vec::new();
+    let mut remaining = Vec::new();
     while let Some(part) = parts.message().await.unwrap() {
         assert_eq!(part.version, "3.7.0");
         file.extend_from_slice(&part.blob);

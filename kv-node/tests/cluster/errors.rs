@@ -102,14 +102,16 @@ fn unavailable(message: &str) -> (Code, String) {
 async fn credentials_that_change_while_a_command_is_on_its_way() {
     // The timeout is long enough to prevent an election, although the follower receives nothing.
     let cluster = Cluster::start(3000).await;
-    let (leader, follower) = (cluster.client(cluster.leader), cluster.client(cluster.follower()));
+    let leader = cluster.client(cluster.leader);
+    let follower = cluster.client(cluster.follower());
     enable(&leader).await;
     let root = leader.with(&leader.login("root", "root's").await);
     root.grant().await;
     let alice = follower.with(&follower.login("alice", "alice's").await);
     put(alice.clone()).await.unwrap();
 
-    let (from, to) = (cluster.port(cluster.leader), cluster.port(cluster.follower()));
+    let from = cluster.port(cluster.leader);
+    let to = cluster.port(cluster.follower());
     cluster
         .switches
         .set(move |one, other| match (one, other) == (from, to) {
@@ -223,7 +225,8 @@ async fn a_follower_that_loses_the_leader_does_not_know_what_became_of_a_write()
     let cluster = Cluster::start(3000).await;
     let client = cluster.client(cluster.follower());
     put(client.clone()).await.unwrap();
-    let (leader, follower) = (cluster.port(cluster.leader), cluster.port(cluster.follower()));
+    let leader = cluster.port(cluster.leader);
+    let follower = cluster.port(cluster.follower());
     // The leader receives writes, but cannot commit them.
     let silence = move |from, _| match from == leader {
         true => Passage::Still,
@@ -345,7 +348,8 @@ async fn a_leader_that_stops_executes_or_refuses_what_others_forward() {
 async fn a_lagging_follower_rejects_membership_changes() {
     // The follower refuses only when the request times out.
     let cluster = Cluster::with_timeouts(ELECTION_TIMEOUT_MS, Duration::from_secs(5)).await;
-    let (leader, follower) = (cluster.leader, cluster.follower());
+    let leader = cluster.leader;
+    let follower = cluster.follower();
     let node = &cluster.nodes[follower].node;
     node.read_barrier(Instant::now() + DEADLINE).await.unwrap();
     // Also for the third member, which would otherwise take over.

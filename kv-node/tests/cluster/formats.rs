@@ -38,12 +38,14 @@ async fn a_new_field_of_a_member_is_passed_on() {
     })
     .await;
     let leader = until_leader(&nodes).await;
-    let (later, away) = ((leader + 1) % 3, (leader + 2) % 3);
+    let later = (leader + 1) % 3;
+    let away = (leader + 2) % 3;
 
     let http = reqwest::Client::new();
     let hello = http.get(format!("http://{}/quorate/hello", machines[later].peer));
     let hello: Value = hello.send().await.unwrap().json().await.unwrap();
-    let (seen, rack) = (&hello["seen"], json!({"row": 3}));
+    let seen = &hello["seen"];
+    let rack = json!({"row": 3});
     let mut member = seen["member"].clone();
     member["rack"] = rack.clone();
     let request = json!({
@@ -219,9 +221,12 @@ async fn a_store_keeps_its_format_until_all_members_can_open_the_new_one() {
 
     let hello = reqwest::get(format!("http://{}/quorate/hello", machines[0].peer)).await;
     let mut hello: Value = hello.unwrap().json().await.unwrap();
-    (hello["seen"]["node_id"], hello["protocol"]) = (json!(learner), json!(1));
-    let (hello, asked) = (Arc::new(Mutex::new(hello)), Arc::new(AtomicUsize::new(0)));
-    let (answer, count) = (hello.clone(), asked.clone());
+    hello["seen"]["node_id"] = json!(learner);
+    hello["protocol"] = json!(1);
+    let hello = Arc::new(Mutex::new(hello));
+    let asked = Arc::new(AtomicUsize::new(0));
+    let answer = hello.clone();
+    let count = asked.clone();
     let answer = async move || {
         count.fetch_add(1, Ordering::SeqCst);
         answer.lock().unwrap().to_string()

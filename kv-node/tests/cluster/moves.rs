@@ -58,7 +58,8 @@ async fn all_serve(nodes: &[Up], addresses: &[String], value: &str) {
 /// Restarts a node, and waits until it has announced itself, which the zone shows.
 async fn restart(nodes: &mut Vec<Up>, i: usize, config: Config, zone: &str) {
     nodes.remove(i).stop().await;
-    let (dir, zone) = (config.data_dir.clone(), format!("{zone}-{i}"));
+    let dir = config.data_dir.clone();
+    let zone = format!("{zone}-{i}");
     let config = Config {
         zone: zone.clone(),
         ..config

@@ -18,7 +18,8 @@ async fn what_a_node_acknowledged_it_has_applied() {
     let value = "v".repeat(VALUE_BYTES);
     for round in 0..ROUNDS {
         for (i, up) in nodes.iter().enumerate() {
-            let (key, store) = (format!("{i}/{round}"), up.node.store());
+            let key = format!("{i}/{round}");
+            let store = up.node.store();
             up.put(&key, &value).await;
             let range = Range {
                 key: key.clone().into(),

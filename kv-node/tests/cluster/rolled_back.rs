@@ -16,7 +16,8 @@ fn copy_dir(from: &Path, to: &Path) {
 
 /// Takes the last node out of `nodes`, and leaves its directory as it was before its latest writes. Returns its ID.
 async fn roll_back(nodes: &mut Vec<Up>, config: &Config) -> u64 {
-    let (dir, copy) = (&config.data_dir, config.data_dir.with_extension("copy"));
+    let dir = &config.data_dir;
+    let copy = config.data_dir.with_extension("copy");
     nodes[2].put("before", "the copy").await;
     nodes.pop().unwrap().stop().await;
     copy_dir(dir, &copy);

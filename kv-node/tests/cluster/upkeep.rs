@@ -85,7 +85,8 @@ async fn a_leader_whose_disk_stands_still_hands_over() {
                 ..machine.config(&format!("n{i}"), list.clone())
             };
             start_with_log(config, move |options| {
-                let (stuck, observe) = (stuck.clone(), options.on_sync.clone());
+                let stuck = stuck.clone();
+                let observe = options.on_sync.clone();
                 let on_sync = move |took| {
                     while stuck.load(Ordering::SeqCst) {
                         thread::sleep(Duration::from_millis(5));
@@ -140,7 +141,8 @@ async fn alone(root: &Path, change: impl FnOnce(&mut Config)) -> Up {
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_are_saved_on_schedule() {
     let root = tempfile::tempdir().unwrap();
-    let (dir, copies) = (root.path().join("backups"), root.path().join("copies"));
+    let dir = root.path().join("backups");
+    let copies = root.path().join("copies");
     // The node may be stopped while it copies a backup.
     let command = format!(
         "mkdir {0} || (cp \"$QUORATE_BACKUP\" {0}/new && mv {0}/new {0}/$(basename \"$QUORATE_BACKUP\")); ls {0}/*.db",

@@ -66,7 +66,8 @@ impl Switches {
     /// Replaces the rule for all connections.
     pub(crate) fn set(&self, rule: impl Fn(u16, u16) -> Passage + Send + 'static) {
         let mut board = self.0.lock().unwrap();
-        (board.rule, board.allowance) = (Box::new(rule), None);
+        board.rule = Box::new(rule);
+        board.allowance = None;
         board.waiting.drain(..).for_each(Waker::wake);
     }
 

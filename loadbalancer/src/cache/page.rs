@@ -117,7 +117,8 @@ impl Page {
     }
 
     pub(super) fn is_for(&self, asked: Asked<'_>) -> bool {
-        let (own, headers) = (&self.variant, &asked.request.headers);
+        let own = &self.variant;
+        let headers = &asked.request.headers;
         (own.pool, own.is_secure, &*own.site) == (asked.pool, asked.visitor.is_secure, asked.visitor.site())
             && own
                 .headers
@@ -127,7 +128,8 @@ impl Page {
 
     /// The response to a GET or HEAD request. `None` if the page is too old, at least for this client.
     pub(super) fn respond(&self, request: &Parts) -> Option<Response<Bytes>> {
-        let (age, lifetime) = (self.age(), self.freshness.lifetime);
+        let age = self.age();
+        let lifetime = self.freshness.lifetime;
         if age >= lifetime || !rules::accepts(&request.headers, age, lifetime) {
             return None;
         }

@@ -121,7 +121,8 @@ fn elements<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item
         .into_iter()
         .filter_map(|line| line.to_str().ok());
     let split = |line: &'a str| {
-        let (mut is_quoted, mut is_escaped) = (false, false);
+        let mut is_quoted = false;
+        let mut is_escaped = false;
         line.split(move |character| {
             is_quoted ^= character == '"' && !is_escaped;
             is_escaped = is_quoted && character == '\\' && !is_escaped;

@@ -120,7 +120,8 @@ impl Store {
         if *written > requested {
             return;
         }
-        let (page, known) = (Arc::new(page), self.pages.peek(&address).unwrap_or_default());
+        let page = Arc::new(page);
+        let known = self.pages.peek(&address).unwrap_or_default();
         let others = known
             .iter()
             .filter(|other| other.is_fresh() && !other.is_same_variant(&page));

@@ -35,7 +35,8 @@ impl Client {
     }
 
     fn slot<'a>(&'a self, cache: &'a Cache) -> Slot<'a> {
-        let (request, visitor) = (&self.0, &self.1);
+        let request = &self.0;
+        let visitor = &self.1;
         let asked = Asked {
             pool: 0,
             request,
@@ -76,7 +77,8 @@ fn is_kept(first: Headers<'_>, response: Headers<'_>, next: Headers<'_>) -> bool
 #[test]
 fn only_what_everybody_may_see_is_kept() {
     let vary = [SHARED, ("vary", "accept-encoding, Cookie")];
-    let (ann, bob) = (("cookie", "user=ann"), ("cookie", "user=bob"));
+    let ann = ("cookie", "user=ann");
+    let bob = ("cookie", "user=bob");
     assert!(is_kept(&[], &[SHARED], &[("host", "SHOP.test")]));
     assert!(!is_kept(&[], &[SHARED], &[("host", "other.test")]));
     assert!(is_kept(&[ann], &vary, &[ann]));
@@ -142,7 +144,8 @@ fn an_address_has_its_four_latest_variants() {
 
 #[test]
 fn another_service_does_not_get_the_page() {
-    let (cache, client) = (filled(), Client::get(&[]));
+    let cache = filled();
+    let client = Client::get(&[]);
     let mut slot = client.slot(&cache);
     slot.asked.pool += 1;
     assert!(slot.get().is_none());
@@ -176,7 +179,8 @@ fn a_write_removes_the_pages_that_its_response_names() {
         ("mailto:ann@shop.test", false),
     ] {
         for name in ["location", "content-location"] {
-            let (cache, write) = (filled(), Client::new(Method::POST, "/items/edit", &[]));
+            let cache = filled();
+            let write = Client::new(Method::POST, "/items/edit", &[]);
             answer(write.slot(&cache), 303, &[(name, link)], "");
             assert_eq!(Client::get(&[]).is_hit(&cache), !is_removed, "{name}: {link}");
         }
@@ -193,7 +197,8 @@ async fn a_body_is_kept_only_whole_and_within_the_memory_for_recordings() {
         (Err(()), 8, false),
         (trailers, 8, false),
     ] {
-        let (mut cache, client) = (Cache::default(), Client::get(&[]));
+        let mut cache = Cache::default();
+        let client = Client::get(&[]);
         cache.memory = Arc::new(Semaphore::new(memory));
         let body = StreamBody::new(futures::stream::iter([data(), last]));
         let response = Response::builder().header(SHARED.0, SHARED.1).body(body).unwrap();
@@ -206,7 +211,8 @@ async fn a_body_is_kept_only_whole_and_within_the_memory_for_recordings() {
 
 #[tokio::test(start_paused = true)]
 async fn pages_grow_old() {
-    let (cache, client) = (Cache::default(), Client::get(&[]));
+    let cache = Cache::default();
+    let client = Client::get(&[]);
     answer(client.slot(&cache), 200, &[SHARED, ("age", "2")], "page");
     tokio::time::advance(Duration::from_millis(2900)).await;
     assert_eq!(client.slot(&cache).get().unwrap().headers()["age"], "4");

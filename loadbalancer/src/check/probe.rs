@@ -110,7 +110,8 @@ impl Probe {
     }
 
     fn judge(&self, answer: &Answer) -> (bool, String) {
-        let (path, status) = (&self.path, answer.status.as_u16());
+        let path = &self.path;
+        let status = answer.status.as_u16();
         if answer.status.is_success() {
             return (true, format!("{path} {status}"));
         }

@@ -85,7 +85,8 @@ impl Probe {
         let addrs = SystemResolver.resolve(&seed.host, seed.port).await;
         let addrs = addrs.map_err(|error| format!("cannot resolve {}: {error}", seed.host))?;
         let check = |addr| {
-            let (tls, protocol) = (tls.clone(), instance.protocol);
+            let tls = tls.clone();
+            let protocol = instance.protocol;
             async move {
                 let dial = Dial { addr, tls, protocol };
                 Box::pin(check::once(&dial, instance.health.as_ref(), self.timeout)).await

@@ -134,7 +134,8 @@ fn all_keys() -> RangeRequest {
 }
 
 fn parse(kvs: &[KeyValue]) -> (Announced, Vec<Problem>) {
-    let (mut valid, mut rejected) = (Announced::new(), Vec::new());
+    let mut valid = Announced::new();
+    let mut rejected = Vec::new();
     for kv in kvs {
         let key = kv.key.clone();
         match services::parse(kv) {

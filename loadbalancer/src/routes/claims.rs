@@ -124,7 +124,8 @@ impl Claims {
 pub(crate) fn refused(announced: &Announced) -> Vec<(Bytes, String)> {
     let mut claims = Claims::default();
     for (key, instance) in announced {
-        let (key, new) = (key.clone(), Some(Arc::clone(instance)));
+        let key = key.clone();
+        let new = Some(Arc::clone(instance));
         claims.apply(&Change { key, old: None, new });
     }
     let paths: Vec<Path> = claims.all.keys().cloned().collect();

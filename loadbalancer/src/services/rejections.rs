@@ -170,7 +170,8 @@ impl Drop for Rejection {
 }
 
 fn warn(cause: &Cause, subject: &str) {
-    let (service, reason) = (cause.service.as_deref(), Plain(&cause.reason));
+    let service = cause.service.as_deref();
+    let reason = Plain(&cause.reason);
     match cause.part {
         Part::Key => tracing::warn!(service, key = subject, "key ignored: {reason}"),
         Part::Address => tracing::warn!(service, key = subject, "backend ignored: {reason}"),

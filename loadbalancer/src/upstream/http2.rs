@@ -248,7 +248,9 @@ impl Http2Pool {
             Protocol::Http => NODE_PINGS,
             Protocol::Http2 | Protocol::Grpc => SERVICE_PINGS,
         };
-        let (backend, shared, probe) = (self.dial.addr, Arc::clone(&state), Arc::clone(&self.probe));
+        let backend = self.dial.addr;
+        let shared = Arc::clone(&state);
+        let probe = Arc::clone(&self.probe);
         kv_process::spawn(async move {
             tokio::select! {
                 // What has arrived is read before a ping can time out.

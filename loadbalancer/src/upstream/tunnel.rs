@@ -46,10 +46,8 @@ pub(crate) async fn open_tunnel(
 async fn join(client: AnyStream, backend: Upgraded) {
     let (from_client, to_client) = split(client);
     let (from_backend, to_backend) = split(TokioIo::new(backend));
-    let (up, down) = (
-        pin!(pass(from_client, to_backend)),
-        pin!(pass(from_backend, to_client)),
-    );
+    let up = pin!(pass(from_client, to_backend));
+    let down = pin!(pass(from_backend, to_client));
     let rest = match select(up, down).await {
         Either::Left(((), down)) => Either::Left(down),
         Either::Right(((), up)) => Either::Right(up),

@@ -41,7 +41,8 @@ impl<'a> Claims<'a> {
         if hops.is_empty() {
             hops.extend(list(headers, &REAL_IP));
         }
-        let (mut client, mut element) = (None, None);
+        let mut client = None;
+        let mut element = None;
         for (index, hop) in hops.iter().enumerate().rev() {
             element = elements.get(index);
             let Some(address) = address(hop) else { break };

@@ -191,10 +191,8 @@ mod tests {
                 HeaderValue::from_bytes(value).unwrap(),
             )
         };
-        let (headers, proxies) = (
-            headers.iter().map(header).collect(),
-            ["10.0.0.0/8".parse().unwrap()],
-        );
+        let headers = headers.iter().map(header).collect();
+        let proxies = ["10.0.0.0/8".parse().unwrap()];
         let proxy = Visitor::new([10, 0, 0, 1].into(), false);
         proxy.on_behalf_of(&headers, &proxies).unwrap()
     }

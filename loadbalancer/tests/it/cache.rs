@@ -56,7 +56,8 @@ async fn responses_are_kept_within_the_stated_limits() {
         (503, 9, false),
     ] {
         for framing in ["whole", "chunked"] {
-            let (path, before) = (format!("/{status}/{bytes}/{framing}"), backend.count());
+            let path = format!("/{status}/{bytes}/{framing}");
+            let before = backend.count();
             for _ in 0..2 {
                 let (response, text) = rig.http1(Kind::Web, get(&path)).await;
                 assert_eq!(

@@ -118,7 +118,8 @@ async fn if_all_are_down_failing_requests_steer_others_away_until_it_has_recover
         .await;
         let working = TestBackend::echo("working").await;
         let mut config = config();
-        (config.thresholds.eject_base, config.thresholds.eject_max) = (pause, pause);
+        config.thresholds.eject_base = pause;
+        config.thresholds.eject_max = pause;
         let rig = Rig::start(config).await;
         broken.ready.store(503, SeqCst);
         working.ready.store(503, SeqCst);

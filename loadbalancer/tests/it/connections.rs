@@ -197,7 +197,8 @@ async fn a_client_may_send_all_of_a_large_request_before_it_reads() {
     let (mut from_client, mut to_client) = backend.0.into_split();
     tokio::spawn(async move { to_client.write_all(&vec![0; BYTES]).await });
     client.until("||").await;
-    let (sent, mut received) = (vec![1; BYTES], vec![0; BYTES]);
+    let sent = vec![1; BYTES];
+    let mut received = vec![0; BYTES];
     let upload = async { tokio::try_join!(client.0.write_all(&sent), from_client.read_exact(&mut received)) };
     timeout(PATIENCE, upload).await.unwrap().unwrap();
 }

@@ -58,7 +58,8 @@ fn addresses(pool: &loadbalancer::PoolSnapshot) -> Vec<String> {
 
 #[tokio::test]
 async fn names_are_followed_and_a_busy_backend_is_drained() {
-    let (a, b) = (TestBackend::echo("a").await, TestBackend::echo("b").await);
+    let a = TestBackend::echo("a").await;
+    let b = TestBackend::echo("b").await;
     let (release, released) = tokio::sync::oneshot::channel::<()>();
     let released = Arc::new(tokio::sync::Mutex::new(Some(released)));
     let busy = TestBackend::start(move |_| {
@@ -144,7 +145,8 @@ async fn the_member_list_adds_nodes_and_takes_them_away() {
 #[tokio::test]
 async fn one_node_under_two_addresses_counts_once_and_bad_urls_do_no_harm() {
     let members = Members::default();
-    let (one, two) = (member(1, &members).await, member(2, &members).await);
+    let one = member(1, &members).await;
+    let two = member(2, &members).await;
     let stranger = member(99, &members).await;
     let rig = Rig::start(config()).await;
     let own = rig.addr(Kind::Node);
@@ -200,10 +202,13 @@ async fn one_node_under_two_addresses_counts_once_and_bad_urls_do_no_harm() {
 
 #[tokio::test]
 async fn only_one_cluster_is_served() {
-    let (ours, theirs) = (Members::default(), Members::default());
-    let (a, b) = (member_of(0xa, 1, &ours).await, member_of(0xa, 2, &ours).await);
+    let ours = Members::default();
+    let theirs = Members::default();
+    let a = member_of(0xa, 1, &ours).await;
+    let b = member_of(0xa, 2, &ours).await;
     // The foreign node has the same member id as one of ours, and its member list contains a node that is no seed.
-    let (stranger, beside) = (member_of(0xb, 1, &theirs).await, member_of(0xb, 9, &theirs).await);
+    let stranger = member_of(0xb, 1, &theirs).await;
+    let beside = member_of(0xb, 9, &theirs).await;
     *theirs.lock().unwrap() = vec![(1, vec![url(stranger.addr)]), (9, vec![url(beside.addr)])];
     *ours.lock().unwrap() = vec![(1, vec![url(a.addr)]), (2, vec![url(b.addr)])];
     let rig = Rig::start(config()).await;

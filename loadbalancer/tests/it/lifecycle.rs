@@ -21,7 +21,8 @@ async fn echo_stream() -> TestBackend {
 async fn draining_lets_a_long_stream_finish() {
     let node = echo_stream().await;
     let rig = Rig::nodes(&[&node]).await;
-    let (listen, stats) = (rig.addr(Kind::Node), rig.balancer.stats_addr());
+    let listen = rig.addr(Kind::Node);
+    let stats = rig.balancer.stats_addr();
     let (mut send, receive) = futures::channel::mpsc::channel(1);
     let request = grpc(
         "/etcdserverpb.Watch/Watch",

@@ -10,7 +10,8 @@ use crate::support::*;
 
 #[tokio::test]
 async fn page_json_and_metrics_agree() {
-    let (a, b) = (TestBackend::echo("a").await, TestBackend::echo("b").await);
+    let a = TestBackend::echo("a").await;
+    let b = TestBackend::echo("b").await;
     let rig = Rig::nodes(&[&a, &b]).await;
     rig.names.set("apps", [unused_addresses()[0]]);
     rig.until(Kind::Web, "checked", |pool| {
@@ -113,7 +114,8 @@ async fn requests_are_logged_with_their_trace_and_the_file_may_be_moved() {
     })
     .await;
     let dir = tempfile::tempdir().unwrap();
-    let (file, moved) = (dir.path().join("access.log"), dir.path().join("access.log.1"));
+    let file = dir.path().join("access.log");
+    let moved = dir.path().join("access.log.1");
     let mut config = config();
     config.access_log = Some(Arc::new(AccessLog::open(&file, Format::Json).unwrap()));
     let rig = Rig::start(config).await;

@@ -37,7 +37,8 @@ async fn unchecked_for(eject_base: Duration, nodes: &[&TestBackend]) -> Rig {
 
 #[tokio::test]
 async fn a_refused_connection_costs_nothing_but_an_attempt() {
-    let (dead, alive) = (TestBackend::echo("dead").await, TestBackend::echo("alive").await);
+    let dead = TestBackend::echo("dead").await;
+    let alive = TestBackend::echo("alive").await;
     let rig = unchecked(&[&dead, &alive]).await;
     dead.kill();
     let client = rig.http2().await;
@@ -309,7 +310,8 @@ async fn an_ejection_ends_after_its_time() {
 
 #[tokio::test]
 async fn checks_take_a_backend_out_and_bring_it_back() {
-    let (a, b) = (TestBackend::echo("a").await, TestBackend::echo("b").await);
+    let a = TestBackend::echo("a").await;
+    let b = TestBackend::echo("b").await;
     let rig = Rig::nodes(&[&a, &b]).await;
     a.ready.store(503, SeqCst);
     rig.until_usable(Kind::Node, 1).await;
@@ -451,7 +453,8 @@ async fn a_frozen_node_loses_its_requests_to_the_others() {
 
 #[tokio::test]
 async fn a_request_does_not_go_in_circles() {
-    let (one, other) = (Rig::start(config()).await, Rig::start(config()).await);
+    let one = Rig::start(config()).await;
+    let other = Rig::start(config()).await;
     one.names.set("apps", [other.addr(Kind::Web)]);
     other.names.set("apps", [one.addr(Kind::Web)]);
     for rig in [&one, &other] {

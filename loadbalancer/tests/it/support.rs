@@ -83,7 +83,8 @@ impl TestBackend {
             requests: Arc::default(),
             stop: CancellationToken::new(),
         };
-        let (ready, requests) = (Arc::clone(&backend.ready), Arc::clone(&backend.requests));
+        let ready = Arc::clone(&backend.ready);
+        let requests = Arc::clone(&backend.requests);
         let handler: Handler = Arc::new(move |request| {
             if request.uri().path() == "/readyz" {
                 let status = match ready.load(SeqCst) {

@@ -47,7 +47,8 @@ fn client_tls(ca: &Authority, pair: Option<Pair>) -> ClientTls {
 /// Puts TLS in front of a backend.
 async fn behind_tls(backend: &TestBackend, tls: ServerTls) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, inside) = (listener.local_addr().unwrap(), backend.addr);
+    let address = listener.local_addr().unwrap();
+    let inside = backend.addr;
     tokio::spawn(async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
@@ -178,7 +179,8 @@ async fn a_websocket_passes_with_tls_on_both_sides() {
     config.backend_tls = Some(client_tls(&ca, None));
     let web = config.web.as_mut().unwrap();
     let url = format!("https://{}", behind_tls(&backend, tls.clone()).await);
-    (web.seeds, web.tls) = (vec![Seed::parse(&url, 1).unwrap()], Some(tls));
+    web.seeds = vec![Seed::parse(&url, 1).unwrap()];
+    web.tls = Some(tls);
     let rig = Rig::start(config).await;
     rig.until_usable(Kind::Web, 1).await;
 

@@ -32,7 +32,8 @@ async fn backend_and_client_get_the_same_plain_id() {
     .await;
     let rig = Rig::apps(&[&app]).await;
 
-    let (first, second) = (id_of(&rig, &[]).await, id_of(&rig, &[]).await);
+    let first = id_of(&rig, &[]).await;
+    let second = id_of(&rig, &[]).await;
     assert!(first != second && first.len() == 32, "{first} {second}");
     let parent = format!("00-{TRACE}-00f067aa0ba902b7-00");
     let parent = ("traceparent", parent.as_str());
@@ -77,7 +78,8 @@ async fn traces_are_exported() {
     .await;
     let rig = Rig::apps(&[&app]).await;
 
-    let (trace, client) = ("0af7651916cd43dd8448eb211c80319c", "00f067aa0ba902b7");
+    let trace = "0af7651916cd43dd8448eb211c80319c";
+    let client = "00f067aa0ba902b7";
     let mut request = get("/cart");
     let parent = format!("00-{trace}-{client}-01");
     request

@@ -232,7 +232,8 @@ async fn a_page_that_drops_connections_leaves_the_others() {
 async fn a_path_is_not_called_unknown_before_the_routes_have_been_read() {
     let mut config = config();
     let web = config.web.as_mut().unwrap();
-    (web.has_routes, web.seeds) = (true, Vec::new());
+    web.has_routes = true;
+    web.seeds = Vec::new();
     let store = kv_client::Config::new([format!("http://{}", unused_addresses()[0])]);
     config.store = Some(kv_client::Client::new(store).unwrap());
     let (response, text) = Rig::start(config).await.http1(Kind::Web, get("/orders/7")).await;

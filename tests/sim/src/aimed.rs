@@ -139,7 +139,8 @@ fn aim(mut plan: Plan) -> Plan {
 fn outages(random: &mut Random, plan: &mut Plan) -> Vec<Scheduled> {
     plan.keeps_leader = true;
     let election_ms = plan.cluster.election_ms;
-    let (mut faults, mut at_ms) = (Vec::new(), 0);
+    let mut faults = Vec::new();
+    let mut at_ms = 0;
     loop {
         // Enough for the previous follower to connect again.
         at_ms += random.among(2000..4000);

@@ -194,7 +194,9 @@ impl Args {
             }
             What::Shrink { choice, out } => {
                 let plan = shrink(choice.plan()?, &out)?;
-                let (seed, faults, out) = (plan.seed, plan.faults.len(), out.display());
+                let seed = plan.seed;
+                let faults = plan.faults.len();
+                let out = out.display();
                 println!("{faults} faults remain; repeat with: {PROGRAM} run {seed} --verbose --plan {out}");
                 Ok(ExitCode::SUCCESS)
             }

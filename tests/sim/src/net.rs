@@ -393,7 +393,8 @@ impl Net {
     fn break_silent(self: &Arc<Net>) {
         let freed = self.state.lock().freed.clone();
         let is_silent = move |net: &Net, connection: &Connection| {
-            let (from, to) = (connection.from.host, connection.to.host);
+            let from = connection.from.host;
+            let to = connection.to.host;
             let state = net.state.lock();
             let is_same = |host| state.freed.get(host) == freed.get(host);
             is_same(&from) && is_same(&to) && (state.is_cut(from, to) || state.is_cut(to, from))
@@ -474,7 +475,8 @@ impl Net {
         to: To,
         request: Request<Body>,
     ) -> Result<Response<Body>, Status> {
-        let (here, there) = (connection.from.host, connection.to.host);
+        let here = connection.from.host;
+        let there = connection.to.host;
         self.travel(here, there).await;
         self.transmit(&connection, (here, there), 0).await;
         let ports = {
@@ -573,7 +575,9 @@ impl Net {
         let net = self.clone();
         let open: Arc<Mutex<Option<Arc<Connection>>>> = Arc::default();
         BoxCloneSyncService::new(service_fn(move |request: Request<Body>| {
-            let (net, open, route) = (net.clone(), open.clone(), route.clone());
+            let net = net.clone();
+            let open = open.clone();
+            let route = route.clone();
             async move {
                 let known = open
                     .lock()
@@ -673,7 +677,8 @@ impl Carrier {
         let broken = self.connection.broken.clone();
         let frame = self.on_its_way.front().and_then(|(_, frame)| frame.as_ref().ok());
         let bytes = frame.and_then(Frame::data_ref).map_or(0, Bytes::len);
-        let (net, connection) = (self.net.clone(), self.connection.clone());
+        let net = self.net.clone();
+        let connection = self.connection.clone();
         let passed = async {
             net.transmit(&connection, (from, to), bytes).await;
             net.passable(from, to).await;
@@ -700,7 +705,8 @@ impl Carrier {
     }
 
     fn give_up(&mut self) -> Option<Result<Frame<Bytes>, Status>> {
-        (self.body, self.on_its_way) = (None, VecDeque::new());
+        self.body = None;
+        self.on_its_way = VecDeque::new();
         Some(Err(lost()))
     }
 }

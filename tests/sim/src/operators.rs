@@ -101,9 +101,8 @@ pub(crate) fn check(requests: &Requests, node: &Node) -> Result<(), String> {
     let history = node
         .store()
         .history(1, |key| key.starts_with(PREFIX.as_bytes()), limits);
-    let (mut writes, text) = (Writes::new(), |bytes: &[u8]| {
-        String::from_utf8_lossy(bytes).into_owned()
-    });
+    let mut writes = Writes::new();
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     for (at, record) in history.map_err(|error| error.to_string())?.records {
         let value = match &record {
             Record::Put(kv) => Some(text(&kv.value)),

@@ -229,11 +229,9 @@ pub(crate) struct Blow {
 impl Plan {
     /// The same faults, with operators. They need the whole history, and write keys that a watcher of all keys would not expect.
     pub(crate) fn with_operators(mut self) -> Plan {
-        (
-            self.load.operators,
-            self.load.compaction_ms_max,
-            self.load.watchers,
-        ) = (3, 0, 0);
+        self.load.operators = 3;
+        self.load.compaction_ms_max = 0;
+        self.load.watchers = 0;
         self
     }
 

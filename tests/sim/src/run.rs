@@ -97,7 +97,9 @@ impl Run {
         let random = Random::of(plan.seed, "network");
         let net = Net::new(trace.clone(), random, plan.cluster.weather.clone());
         let machine = |host| {
-            let (net, trace, verdict) = (net.clone(), trace.clone(), verdict.clone());
+            let net = net.clone();
+            let trace = trace.clone();
+            let verdict = verdict.clone();
             Machine::new(
                 host,
                 net,
@@ -194,7 +196,8 @@ impl Run {
     /// Runs the load and the faults.
     async fn rough_time(&self) {
         let begin = Instant::now();
-        let (mut clients, enough) = (JoinSet::new(), CancellationToken::new());
+        let mut clients = JoinSet::new();
+        let enough = CancellationToken::new();
         for number in 0..self.plan.load.clients {
             clients.spawn(self.client(number as u32).until(&enough).run());
         }
@@ -211,7 +214,8 @@ impl Run {
         let mut faults = JoinSet::new();
         for scheduled in &self.plan.faults {
             let at = begin + Duration::from_millis(scheduled.at_ms);
-            let (run, fault) = (self.hand(), scheduled.fault.clone());
+            let run = self.hand();
+            let fault = scheduled.fault.clone();
             faults.spawn(async move {
                 sleep_until(at).await;
                 run.strike(fault).await;
@@ -263,7 +267,8 @@ impl Run {
 
     /// Starts the clients that watch: one for all keys, others for a part.
     fn watchers(&self, enough: &CancellationToken) -> (JoinSet<()>, Seen) {
-        let (mut watchers, seen) = (JoinSet::new(), Seen::default());
+        let mut watchers = JoinSet::new();
+        let seen = Seen::default();
         for number in 0..self.plan.load.watchers {
             let keys = match number {
                 0 if !self.plan.has_strangers() => Keys::Prefix(String::new()),

@@ -95,7 +95,8 @@ async fn the_list_says_what_is_wrong() {
     .await;
 
     let listing = rig.services().await;
-    let (app, instances) = (&listing["services"][0], &listing["services"][0]["instances"]);
+    let app = &listing["services"][0];
+    let instances = &listing["services"][0]["instances"];
     assert_eq!((&app["name"], &app["reserved"]), (&json!("app"), &json!(["/a"])));
     let summary =
         |at: usize| ["name", "address", "paths", "healthy"].map(|field| instances[at][field].clone());

@@ -23,7 +23,8 @@ struct Visitors {
 
 impl Visitors {
     fn start(web: u16, method: &reqwest::Method) -> Visitors {
-        let (answered, failures) = (Arc::new(AtomicUsize::new(0)), Arc::new(Mutex::new(Vec::new())));
+        let answered = Arc::new(AtomicUsize::new(0));
+        let failures = Arc::new(Mutex::new(Vec::new()));
         let http = reqwest::Client::builder()
             .no_proxy()
             .timeout(WITHIN)
@@ -31,7 +32,8 @@ impl Visitors {
             .unwrap();
         let visit = |_| {
             let request = http.request(method.clone(), format!("{}/site", url(web)));
-            let (answered, failures) = (answered.clone(), failures.clone());
+            let answered = answered.clone();
+            let failures = failures.clone();
             async move {
                 loop {
                     match request.try_clone().unwrap().send().await {

@@ -71,7 +71,8 @@ async fn later_changes_are_kept_and_an_object_of_kubernetes_shows_its_fields() {
         return;
     }
     let console = Console::open(false).await;
-    let (browser, client) = (&console.browser, console.client());
+    let browser = &console.browser;
+    let client = console.client();
     let put = async |key: &'static str, value: &'static [u8]| {
         client
             .put(PutRequest {

@@ -15,7 +15,8 @@ async fn a_destroyed_cluster_comes_back_at_a_chosen_time() {
     let Some(world) = World::with_s3().await else {
         return;
     };
-    let (url, (identity, public)) = (world.url("archive"), world.keys("identity"));
+    let url = world.url("archive");
+    let (identity, public) = world.keys("identity");
     let mut site = world.site("n", 3);
     site.start(&format!("--archive={url} --encrypt-to={public}"))
         .await;
@@ -24,10 +25,8 @@ async fn a_destroyed_cluster_comes_back_at_a_chosen_time() {
     site.run("put held 1 --ttl 1h");
     site.kill_leader().await;
     let chosen = site.write("app/b", 5).await;
-    let (kept, history) = (
-        site.keys_at(chosen).await,
-        site.run("history app/ --prefix -w json"),
-    );
+    let kept = site.keys_at(chosen).await;
+    let history = site.run("history app/ --prefix -w json");
     let time = serde_json::from_str::<Value>(&history).unwrap()["revisions"][0]["time"].clone();
     let time = time.as_str().unwrap();
 
@@ -189,10 +188,8 @@ async fn damage_is_named_with_the_last_point_before_it() {
         (&segment, "the last point that can be reached is revision 2"),
         (&backup, "no earlier full backup"),
     ] {
-        let (bytes, name) = (
-            fs::read(file).unwrap(),
-            file.file_name().unwrap().to_str().unwrap(),
-        );
+        let bytes = fs::read(file).unwrap();
+        let name = file.file_name().unwrap().to_str().unwrap();
         let mut altered = bytes.clone();
         altered[bytes.len() / 2] ^= 1;
         for (damaged, why) in [
@@ -218,7 +215,9 @@ async fn damage_is_named_with_the_last_point_before_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_change_of_keys_the_new_one_restores_the_newest_point() {
     let world = World::without_s3();
-    let (url, (_, old), (identity, new)) = (world.url("archive"), world.keys("old"), world.keys("new"));
+    let url = world.url("archive");
+    let (_, old) = world.keys("old");
+    let (identity, new) = world.keys("new");
     let mut site = world.site("n", 1);
     site.start(&format!("--archive={url} --encrypt-to={old}")).await;
     site.has_archived(site.write("a", 1).await).await;
@@ -248,11 +247,9 @@ async fn backups_can_be_at_urls_and_encrypted() {
     let Some(world) = World::with_s3().await else {
         return;
     };
-    let (url, (identity, public), (other, _)) = (
-        world.url("backups/one.db"),
-        world.keys("identity"),
-        world.keys("other"),
-    );
+    let url = world.url("backups/one.db");
+    let (identity, public) = world.keys("identity");
+    let (other, _) = world.keys("other");
     let mut site = world.site("n", 1);
     site.start("").await;
     site.write("a", 3).await;

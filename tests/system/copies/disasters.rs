@@ -83,7 +83,8 @@ impl World {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_clean_stop_completes_the_archive_and_empty_disks_keep_off_it() {
     let world = World::without_s3();
-    let (url, mut east) = (world.url("archive"), world.site("east", 1));
+    let url = world.url("archive");
+    let mut east = world.site("east", 1);
     east.start(&format!("--archive={url}")).await;
     east.has_archived(1).await;
     let last = east.write("real/", 20).await;
@@ -108,7 +109,8 @@ async fn a_standby_keeps_its_data_when_the_primary_goes_on_from_an_older_disk() 
     // Whether the standby sees the primary before the compaction, and the keys that the primary writes until then.
     for (has_seen_it, keys) in [(true, "xxxx"), (false, "xyz"), (false, "xxx"), (false, "xyzzz")] {
         let world = World::without_s3();
-        let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+        let mut east = world.site("east", 1);
+        let mut west = world.site("west", 1);
         east.start("").await;
         west.start(&format!("--standby-of={}", east.endpoints())).await;
         west.is_standby("following", east.write("shared/", 1).await).await;
@@ -144,7 +146,8 @@ async fn a_standby_keeps_its_data_when_the_primary_goes_on_from_an_older_disk() 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_disk_leaves_the_archived_history_where_the_copy_was_made() {
     let world = World::without_s3();
-    let (url, mut east) = (world.url("archive"), world.site("east", 1));
+    let url = world.url("archive");
+    let mut east = world.site("east", 1);
     east.start(&format!("--archive={url}")).await;
     east.has_archived(east.write("shared/", 1).await).await;
     east.copy_disk(&world.path("copy")).await;
@@ -165,11 +168,9 @@ async fn an_older_disk_leaves_the_archived_history_where_the_copy_was_made() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_for_practice_is_read_only_if_it_is_named() {
     let world = World::without_s3();
-    let (url, mut east, mut practice) = (
-        world.url("archive"),
-        world.site("east", 1),
-        world.site("practice", 1),
-    );
+    let url = world.url("archive");
+    let mut east = world.site("east", 1);
+    let mut practice = world.site("practice", 1);
     let flags = format!("--archive={url} --archive-retention=16s");
     east.start(&flags).await;
     east.run("put db production");
@@ -212,7 +213,8 @@ async fn a_restore_for_practice_is_read_only_if_it_is_named() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_archive_that_has_stopped_does_not_pass_for_current() {
     let world = World::without_s3();
-    let (url, mut east) = (world.url("archive"), world.site("east", 1));
+    let url = world.url("archive");
+    let mut east = world.site("east", 1);
     east.start(&format!("--archive={url}")).await;
     east.has_archived(east.write("first/", 1).await).await;
     let verify = east.line(&format!("archive verify {url} --against-cluster --max-lag"));
@@ -252,7 +254,8 @@ async fn an_archive_that_has_stopped_does_not_pass_for_current() {
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_that_an_archive_is_known_to_lack_are_reported() {
     let world = World::without_s3();
-    let (url, mut east) = (world.url("archive"), world.site("east", 1));
+    let url = world.url("archive");
+    let mut east = world.site("east", 1);
     east.start(&format!("--archive={url}")).await;
     east.has_archived(east.write("first/", 1).await).await;
     east.destroy();
@@ -300,7 +303,8 @@ fn a_list_of_unset_keys_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_without_the_flags_refuses_until_they_are_turned_off() {
     let world = World::without_s3();
-    let (url, mut east) = (world.url("archive"), world.site("east", 1));
+    let url = world.url("archive");
+    let mut east = world.site("east", 1);
     let (_, key) = world.keys("key");
     east.start(&format!("--archive={url} --encrypt-to={key}")).await;
     east.has_archived(east.write("secret/", 1).await).await;
@@ -333,7 +337,8 @@ async fn a_leader_without_the_flags_refuses_until_they_are_turned_off() {
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_objects_are_healed_and_an_unreadable_fence_is_an_error() {
     let world = World::without_s3();
-    let (url, mut east) = (world.url("archive"), world.site("east", 1));
+    let url = world.url("archive");
+    let mut east = world.site("east", 1);
     east.start(&format!("--archive={url}")).await;
     for _ in 0..3 {
         east.has_archived(east.write("k/", 1).await).await;
@@ -366,7 +371,8 @@ async fn lost_objects_are_healed_and_an_unreadable_fence_is_an_error() {
 async fn a_standby_copies_a_deletion_that_is_larger_than_an_entry_of_the_log() {
     const KEY_BYTES: usize = 8_000;
     let world = World::without_s3();
-    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    let mut east = world.site("east", 1);
+    let mut west = world.site("west", 1);
     east.start("").await;
     for batch in 0..(34 << 20) / KEY_BYTES / 128 {
         let op = |number| {
@@ -409,7 +415,8 @@ async fn a_standby_copies_a_deletion_that_is_larger_than_an_entry_of_the_log() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_keeps_its_data_from_a_primary_with_empty_disks() {
     let world = World::without_s3();
-    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    let mut east = world.site("east", 1);
+    let mut west = world.site("west", 1);
     east.start("").await;
     let last = east.write("real/", 20).await;
     let real = east.keys_at(last).await;

@@ -84,7 +84,8 @@ impl World {
     /// The file of a new private key, and its public key.
     #[expect(deprecated, reason = "age-keygen makes such keys by default")]
     fn keys(&self, name: &str) -> (String, String) {
-        let (identity, file) = (age::x25519::Identity::generate(), self.path(name));
+        let identity = age::x25519::Identity::generate();
+        let file = self.path(name);
         std::fs::write(&file, identity.to_string().expose_secret()).unwrap();
         (file, identity.to_public().to_string())
     }

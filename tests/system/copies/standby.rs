@@ -73,7 +73,8 @@ async fn hand_over_roles(from: &Site<'_>, to: &Site<'_>, prefix: &'static str) {
     };
     eventually("the first role", WITHIN, is_written).await;
     to.run("standby promote");
-    let (acknowledged, roles) = (writer.await.unwrap(), to.run("role list"));
+    let acknowledged = writer.await.unwrap();
+    let roles = to.run("role list");
     let is_lost = |name: &&String| !roles.lines().any(|role| role == *name);
     assert_eq!(acknowledged.iter().find(is_lost), None);
 }
@@ -86,7 +87,8 @@ async fn has_the_same(standby: &Site<'_>, primary: &Site<'_>, revision: i64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_takes_over_and_hands_back_without_losing_a_write() {
     let world = World::without_s3();
-    let (mut east, mut west) = (world.site("east", 3), world.site("west", 3));
+    let mut east = world.site("east", 3);
+    let mut west = world.site("west", 3);
     east.start("").await;
     east.run(&format!("compact {}", east.write("before", 5).await));
     west.start(&format!("--standby-of={}", east.endpoints())).await;
@@ -125,7 +127,8 @@ async fn a_standby_takes_over_and_hands_back_without_losing_a_write() {
 async fn a_fenced_primary_takes_nothing_from_a_successor_that_is_still_behind() {
     let world = World::without_s3();
     let url = world.url("archive");
-    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    let mut east = world.site("east", 1);
+    let mut west = world.site("west", 1);
     east.start(&format!("--archive={url}")).await;
     east.write("before", 1).await;
     east.kill();
@@ -155,7 +158,8 @@ async fn a_fenced_primary_takes_nothing_from_a_successor_that_is_still_behind() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fenced_primary_keeps_its_last_role_after_a_failed_promotion() {
     let world = World::without_s3();
-    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    let mut east = world.site("east", 1);
+    let mut west = world.site("west", 1);
     east.start("").await;
     east.write("before", 1).await;
     east.kill();
@@ -213,7 +217,8 @@ async fn a_fenced_primary_keeps_its_last_role_after_a_failed_promotion() {
 async fn a_forced_promotion_has_all_of_the_newest_timeline() {
     let world = World::without_s3();
     let url = world.url("archive");
-    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    let mut east = world.site("east", 1);
+    let mut west = world.site("west", 1);
     east.start(&format!("--archive={url}")).await;
     let first = east.write("a", 1).await;
     west.start(&format!("--archive={url} --standby-of={url}")).await;
@@ -236,7 +241,8 @@ async fn a_forced_promotion_has_all_of_the_newest_timeline() {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_empty_clusters_that_follow_each_other_say_so() {
     let world = World::without_s3();
-    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    let mut east = world.site("east", 1);
+    let mut west = world.site("west", 1);
     east.start(&format!("--standby-of={}", west.endpoints())).await;
     west.start(&format!("--standby-of={}", east.endpoints())).await;
     for site in [&east, &west] {
@@ -252,7 +258,8 @@ async fn two_empty_clusters_that_follow_each_other_say_so() {
 async fn a_revision_that_a_standby_has_archived_late_keeps_its_time() {
     let world = World::without_s3();
     let url = world.url("archive");
-    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    let mut east = world.site("east", 1);
+    let mut west = world.site("west", 1);
     east.start(&format!("--archive={url}")).await;
     west.start(&format!("--standby-of={}", east.endpoints())).await;
     let before = east.write("a", 1).await;
@@ -278,7 +285,8 @@ async fn a_revision_that_a_standby_has_archived_late_keeps_its_time() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_that_compaction_has_passed_catches_up() {
     let world = World::without_s3();
-    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    let mut east = world.site("east", 1);
+    let mut west = world.site("west", 1);
     east.start("").await;
     west.start(&format!("--standby-of={}", east.endpoints())).await;
     has_the_same(&west, &east, east.write("gone", 5).await).await;
@@ -295,7 +303,8 @@ async fn a_standby_of_the_archive_takes_over_through_it_and_is_replaced_by_force
         return;
     };
     let url = world.url("archive");
-    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    let mut east = world.site("east", 1);
+    let mut west = world.site("west", 1);
     east.start(&format!("--archive={url}")).await;
     east.write("before", 3).await;
     west.start(&format!("--archive={url} --standby-of={url}")).await;
@@ -343,7 +352,8 @@ async fn a_standby_of_the_archive_takes_over_through_it_and_is_replaced_by_force
 #[tokio::test(flavor = "multi_thread")]
 async fn without_force_a_standby_waits_for_a_primary_that_does_not_answer() {
     let world = World::without_s3();
-    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    let mut east = world.site("east", 1);
+    let mut west = world.site("west", 1);
     east.start("").await;
     west.start(&format!("--standby-of={}", east.endpoints())).await;
     has_the_same(&west, &east, east.write("a", 3).await).await;
@@ -363,7 +373,8 @@ async fn without_force_a_standby_waits_for_a_primary_that_does_not_answer() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_that_has_never_reached_its_source_does_not_seem_to_follow() {
     let world = World::without_s3();
-    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    let mut east = world.site("east", 1);
+    let mut west = world.site("west", 1);
     west.start(&format!("--standby-of={}", east.endpoints())).await;
     west.reports("a failure to begin", |copies| {
         copies.standby.as_ref().is_some_and(|standby| {
@@ -378,16 +389,15 @@ async fn a_standby_that_has_never_reached_its_source_does_not_seem_to_follow() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_primary_renews_leases_and_keeps_watches_that_require_a_leader() {
     let world = World::without_s3();
-    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    let mut east = world.site("east", 1);
+    let mut west = world.site("west", 1);
     east.start("").await;
     east.write("before", 1).await;
     west.start(&format!("--standby-of={}", east.endpoints())).await;
     let lease = east.client.lease_grant(600, 0).await.unwrap().id;
     has_the_same(&west, &east, east.write("a", 1).await).await;
-    let (renew, ask) = (
-        format!("lease keep-alive --once {lease:x}"),
-        format!("lease timetolive {lease:x}"),
-    );
+    let renew = format!("lease keep-alive --once {lease:x}");
+    let ask = format!("lease timetolive {lease:x}");
     world.fails(&west.line(&renew), &["is a standby"]);
     let mut watches = WatchClient::connect(east.endpoints()).await.unwrap();
     let request = || {
@@ -415,7 +425,8 @@ async fn only_the_primary_renews_leases_and_keeps_watches_that_require_a_leader(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_on_a_standby_learns_that_compaction_has_passed_it() {
     let world = World::without_s3();
-    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    let mut east = world.site("east", 1);
+    let mut west = world.site("west", 1);
     east.start("").await;
     west.start(&format!("--standby-of={}", east.endpoints())).await;
     has_the_same(&west, &east, east.write("a", 1).await).await;

@@ -40,7 +40,8 @@ impl Proxy {
     async fn start(world: &World) -> Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
-        let (mut variables, mut upstream) = (world.variables(), String::new());
+        let mut variables = world.variables();
+        let mut upstream = String::new();
         for (_, value) in variables
             .iter_mut()
             .filter(|(name, _)| name.starts_with("AWS_ENDPOINT_URL"))
@@ -102,7 +103,8 @@ async fn forward(State(proxy): State<Proxy>, request: Request) -> Response {
         .client
         .request(head.method, format!("{}{}", proxy.upstream, head.uri));
     let answer = sent.headers(head.headers).body(body).send().await.unwrap();
-    let (status, mut headers) = (answer.status(), answer.headers().clone());
+    let status = answer.status();
+    let mut headers = answer.headers().clone();
     headers.remove(http::header::TRANSFER_ENCODING);
     (status, headers, Body::from(answer.bytes().await.unwrap())).into_response()
 }
@@ -116,7 +118,8 @@ async fn commands_outlast_throttling_but_not_wrong_settings() {
     let Some(world) = World::with_s3().await else {
         return;
     };
-    let (url, proxy) = (world.url("archive"), Proxy::start(&world).await);
+    let url = world.url("archive");
+    let proxy = Proxy::start(&world).await;
     let mut site = world.site("n", 1);
     site.start(&format!("--archive={url}")).await;
     site.has_archived(site.write("a", 1).await).await;
@@ -168,7 +171,8 @@ async fn the_leader_reports_throttling() {
     let Some(world) = World::with_s3().await else {
         return;
     };
-    let (url, proxy) = (world.url("archive"), Proxy::start(&world).await);
+    let url = world.url("archive");
+    let proxy = Proxy::start(&world).await;
     let mut site = world.site_with("n", 1, proxy.variables.clone());
     // This request begins the upload of a full backup.
     proxy.reject(

@@ -107,7 +107,8 @@ async fn record(stream: TcpStream, requests: mpsc::UnboundedSender<TxnRequest>) 
         let requests = requests.clone();
         tokio::spawn(async move {
             assert_eq!(request.uri().path(), "/etcdserverpb.KV/Txn");
-            let (mut body, mut bytes) = (request.into_body(), Vec::new());
+            let mut body = request.into_body();
+            let mut bytes = Vec::new();
             while let Some(data) = body.data().await {
                 bytes.extend(data.unwrap());
             }
@@ -188,7 +189,8 @@ impl Scripts {
             true => self.double_quoted(""),
             false => format!("`{}`", self.text("`", &SPACES)),
         };
-        let (key, text) = (string(), string());
+        let key = string();
+        let text = string();
         let target = self.one_of(&[
             "val", "value", "value", "ver", "version", "c", "create", "m", "mod",
         ]);
@@ -200,7 +202,8 @@ impl Scripts {
             r#""9223372036854775807""#,
         ]);
         let value = if target.starts_with("val") { &text } else { number };
-        let (before, after) = (self.one_of(&SPACES), self.one_of(&["\u{a0}", " ", " ", "\t "]));
+        let before = self.one_of(&SPACES);
+        let after = self.one_of(&["\u{a0}", " ", " ", "\t "]);
         let operator = self.one_of(&["=", "!=", "<", ">"]);
         format!("{target}({key}){before}{operator}{after}{value}")
     }
@@ -316,7 +319,8 @@ async fn any_other_line_is_refused() {
     let whole = Regex::new(r#"^put( +([^ '"][^ ]*|'[^']*'|"(\\.|[^\\"])*")){2} *$"#).unwrap();
     let mut programs = Programs::start().await;
     let mut scripts = programs.scripts().await;
-    let (mut same, mut misread) = (0, 0);
+    let mut same = 0;
+    let mut misread = 0;
     for _ in 0..4 * variable("QUORATE_SCRIPTS", 20) {
         let line = scripts.noise();
         // The additions to etcdctl's grammar.

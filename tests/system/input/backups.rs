@@ -89,7 +89,8 @@ fn a_packed_or_piped_backup_gives_the_same_as_the_plain_file() {
 
 #[test]
 fn any_other_file_is_named_and_leaves_nothing_behind() {
-    let (plain, dir) = (backup(), tempfile::tempdir().unwrap());
+    let plain = backup();
+    let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let half = |bytes: Vec<u8>| bytes[..bytes.len() / 2].to_vec();
     let mut changed = plain.clone();
@@ -125,7 +126,8 @@ fn any_other_file_is_named_and_leaves_nothing_behind() {
 
 #[test]
 fn endless_input_and_bombs_do_not_fill_the_disk() {
-    let (plain, dir) = (backup(), tempfile::tempdir().unwrap());
+    let plain = backup();
+    let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let bomb = gzip(&vec![0; 1 << 20]).repeat(1_000);
     for (beginning, cause) in [
@@ -147,7 +149,8 @@ fn endless_input_and_bombs_do_not_fill_the_disk() {
 
 #[test]
 fn a_backup_that_does_not_fit_leaves_only_the_mark_of_an_unfinished_restore() {
-    let (beginning, dir) = (announcing_petabytes(&backup()), tempfile::tempdir().unwrap());
+    let beginning = announcing_petabytes(&backup());
+    let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let input = || beginning.as_slice().chain(io::repeat(0));
     run(dir, &["snapshot", "status", "/dev/stdin"], input()).assert_refused(1, "are free");

@@ -14,7 +14,8 @@ struct Machine {
 
 impl Machine {
     fn new() -> Machine {
-        let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(2));
+        let dir = tempfile::tempdir().unwrap();
+        let port = free_ports(2);
         Machine { dir, port }
     }
 

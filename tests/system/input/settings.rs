@@ -336,7 +336,8 @@ async fn endless_and_deep_files_are_refused_with_little_memory() {
 
 #[tokio::test]
 async fn a_balancer_takes_the_same_forms() {
-    let (machine, port) = (Machine::new(), free_ports(3));
+    let machine = Machine::new();
+    let port = free_ports(3);
     let variables = [
         format!("QUORATE_SEED={},\r", machine.client),
         format!("QUORATE_LISTEN_CLIENT=\"127.0.0.1:{port}\"\r"),

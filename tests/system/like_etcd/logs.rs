@@ -59,7 +59,8 @@ fn objects(log: &str) -> Vec<Value> {
 
 #[tokio::test]
 async fn json_lines_go_to_all_outputs() {
-    let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(2));
+    let dir = tempfile::tempdir().unwrap();
+    let port = free_ports(2);
     let flags = "--log-format json --log-outputs stdout,etcd.log --discovery-password secret";
     let mut node = node(dir.path(), port, flags);
     fail_a_handshake(port).await;
@@ -90,7 +91,8 @@ async fn json_lines_go_to_all_outputs() {
 
 #[tokio::test]
 async fn an_unusable_output_and_the_reason_for_an_exit_are_logged() {
-    let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(2));
+    let dir = tempfile::tempdir().unwrap();
+    let port = free_ports(2);
     let mut node = node(
         dir.path(),
         port,
@@ -98,7 +100,8 @@ async fn an_unusable_output_and_the_reason_for_an_exit_are_logged() {
     );
     assert_eq!(node.wait_for_exit(WITHIN).await.code(), Some(2));
     let lines = objects(&node.log());
-    let (first, last) = (&lines[0], lines.last().unwrap());
+    let first = &lines[0];
+    let last = lines.last().unwrap();
     assert!(
         first["msg"]
             .as_str()
@@ -114,7 +117,8 @@ async fn an_unusable_output_and_the_reason_for_an_exit_are_logged() {
 
 #[tokio::test]
 async fn strangers_cannot_flood_the_log() {
-    let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(2));
+    let dir = tempfile::tempdir().unwrap();
+    let port = free_ports(2);
     let started = std::time::Instant::now();
     let mut node = node(dir.path(), port, "");
     for _ in 0..100 {

@@ -99,7 +99,8 @@ impl<'a> Proxies<'a> {
         };
         let dir = stage.dir.path();
         let (node, client) = single_node(dir).await;
-        let (haproxy, balancer) = (free_ports(1), free_ports(3));
+        let haproxy = free_ports(1);
+        let balancer = free_ports(3);
         let mut config = format!("{HAPROXY}  bind 127.0.0.1:{haproxy}\n");
         for port in &ports {
             listens(*port).await;

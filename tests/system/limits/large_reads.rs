@@ -143,7 +143,8 @@ impl Read {
 
     /// Sends the request on a new connection, and checks that all values arrive.
     async fn succeeds(&self, node: &Node) {
-        let (mut body, mut bytes) = (self.begin(&node.connect(1 << 30).await).await, 0);
+        let mut body = self.begin(&node.connect(1 << 30).await).await;
+        let mut bytes = 0;
         while let Some(data) = body.data().await {
             bytes += data.expect(self.path).len();
         }

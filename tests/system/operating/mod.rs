@@ -74,7 +74,8 @@ fn openssl_finds_the_certificate_and_key_of_each_user_in_the_file_for_browsers()
     assert!(renewed.status.success(), "{renewed:?}");
 
     for user in users {
-        let (file, password) = (format!("user-{user}.p12"), format!("user-{user}.password"));
+        let file = format!("user-{user}.p12");
+        let password = format!("user-{user}.password");
         for secret in [&file, &password] {
             let mode = fs::metadata(dir.join(secret)).unwrap().permissions().mode();
             assert_eq!(mode & 0o077, 0, "{secret}");

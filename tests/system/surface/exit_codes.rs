@@ -185,7 +185,8 @@ async fn entry(case: &str, run: Run) -> String {
 #[tokio::test]
 async fn exit_codes_remain() {
     let mut node = Node::start(WITH_ARCHIVE).await;
-    let (nobody, late) = (free_address(), late_server().await);
+    let nobody = free_address();
+    let late = late_server().await;
     write_run(&node.dir().join("passed"), &[2, 3]);
     write_run(&node.dir().join("broken"), &[3, 2]);
     write_run(&node.dir().join("empty"), &[]);

@@ -107,7 +107,8 @@ impl Run {
     /// The first line of a command that keeps running, as JSON.
     pub(super) async fn first_json(mut self) -> (Value, Child) {
         let mut child = self.start().await;
-        let (mut stdout, mut line) = (BufReader::new(child.stdout.as_mut().unwrap()), String::new());
+        let mut stdout = BufReader::new(child.stdout.as_mut().unwrap());
+        let mut line = String::new();
         let read = timeout(WITHIN, stdout.read_line(&mut line)).await;
         let json = read.ok().and_then(|_| serde_json::from_str(&line).ok());
         (

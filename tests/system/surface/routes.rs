@@ -174,7 +174,8 @@ impl Observer {
             let [method, target, body] = [(); 3].map(|()| words.next().unwrap_or_default());
             let body = &body.replace("{long}", &fields::long_value());
             let response = send(server, method, &self.filled_in(target), headers, body).await;
-            let (name, status) = (&server.process.name, response.status().as_u16());
+            let name = &server.process.name;
+            let status = response.status().as_u16();
             self.routes
                 .insert(format!("{name} {method} {target} -> {status}"));
             let path = target.split('?').next().unwrap_or_default();

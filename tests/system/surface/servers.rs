@@ -75,7 +75,9 @@ pub(super) struct Node {
 impl Node {
     /// Starts a node. In the flags, `{dir}` stands for its folder.
     pub(super) async fn start(flags: &str) -> Node {
-        let (dir, client, peer) = (tempfile::tempdir().unwrap(), free_address(), free_address());
+        let dir = tempfile::tempdir().unwrap();
+        let client = free_address();
+        let peer = free_address();
         let words = format!(
             "node --data-dir {{dir}}/data --listen-client-urls http://{client} --listen-peer-urls http://{peer} \
              --min-voters 1 --max-voters 1 --request-timeout 60000 {flags}"

@@ -70,7 +70,8 @@ async fn set_for_commands(node: &Node) -> Entries {
 
 /// Servers log where they send traces. They end afterwards, because their port is in use.
 async fn for_traces(node: &Node) -> Entries {
-    let (used, free) = (&node.server.address, free_address());
+    let used = &node.server.address;
+    let free = free_address();
     let mut entries = Entries::new();
     for (server, flags) in [
         (
@@ -153,7 +154,8 @@ async fn with_complaints(node: &Node) -> Entries {
 /// The variables with which another program supervises a node.
 async fn for_supervisors(node: &Node) -> Entries {
     let start = |data: &str| {
-        let (client, peer) = (free_address(), free_address());
+        let client = free_address();
+        let peer = free_address();
         node.client(&format!(
             "node --data-dir {data} --listen-client-urls http://{client} --listen-peer-urls http://{peer}"
         ))

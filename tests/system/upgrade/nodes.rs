@@ -135,7 +135,8 @@ impl Nodes {
     pub(super) fn knows_its_users(&self, answers: &[Value]) {
         let has_role = |line: &&Value| line["ask"][0] == "user" && line["answer"]["roles"][0] == "app";
         let name = answers.iter().find(has_role).unwrap()["ask"][2].as_str().unwrap();
-        let (right, wrong) = (format!("{name}:{name}-secret"), format!("{name}:wrong"));
+        let right = format!("{name}:{name}-secret");
+        let wrong = format!("{name}:wrong");
         let ask = |words: &[&str], user: &str| run(&self.cluster.members[1].client_url, Some(user), words);
         ask(&["put", "app/owner", "the same"], &right).unwrap();
         assert_eq!(

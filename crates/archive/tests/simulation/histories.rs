@@ -102,10 +102,8 @@ async fn a_history_that_is_founded_again_is_a_fork() {
         let history = &mut world.source.writer.as_mut().unwrap().lineage;
         *history = Lineage::founded(FORK, revision).forked_from(Some(history), shared, false);
         world.settle().await;
-        let (dir, timelines) = (
-            tempfile::tempdir().unwrap(),
-            world.archive.timelines().await.unwrap(),
-        );
+        let dir = tempfile::tempdir().unwrap();
+        let timelines = world.archive.timelines().await.unwrap();
         let restoring = world
             .archive
             .restore(&timelines, Point::Newest, dir.path(), &|_, _, _| {});
@@ -154,10 +152,8 @@ async fn the_retention_spares_another_history_under_the_number_of_its_timeline()
 #[tokio::test]
 async fn segments_that_are_deleted_during_a_restore_fail_it() {
     let world = World::with_history().await;
-    let (dir, timelines) = (
-        tempfile::tempdir().unwrap(),
-        world.archive.timelines().await.unwrap(),
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let timelines = world.archive.timelines().await.unwrap();
     assert!(!timelines[0].has_lost_end());
     world.delete("0001/log").await;
     let restoring = world

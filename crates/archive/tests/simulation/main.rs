@@ -90,12 +90,11 @@ impl World {
 
     /// What `archive verify --all` does: no gap is an error, and none is between two backups of a span.
     async fn drill(&self, timeline: &Timeline) {
-        let (dir, spans) = (
-            tempfile::tempdir().unwrap(),
-            self.archive.spans(timeline).await.unwrap(),
-        );
+        let dir = tempfile::tempdir().unwrap();
+        let spans = self.archive.spans(timeline).await.unwrap();
         for pair in timeline.backups.windows(2) {
-            let (from, to) = (pair[0].position.revision, pair[1].position.revision);
+            let from = pair[0].position.revision;
+            let to = pair[1].position.revision;
             let restored =
                 self.archive
                     .restore_from(timeline, &pair[0], Point::UpTo(to), dir.path(), &|_, _, _| {});
@@ -117,10 +116,8 @@ impl World {
 
     /// Checks that every revision that the archive lists is restored exactly, and that the others are either that or refused.
     async fn check(&self, timelines: &[Timeline]) {
-        let (dir, spans) = (
-            tempfile::tempdir().unwrap(),
-            self.archive.spans(&timelines[0]).await.unwrap(),
-        );
+        let dir = tempfile::tempdir().unwrap();
+        let spans = self.archive.spans(&timelines[0]).await.unwrap();
         let newest = self.source.store.revision();
         assert_eq!(spans.last().unwrap().last.revision, newest);
         assert!(self.has_compactions || spans.len() == 1, "{spans:?}");
@@ -192,7 +189,8 @@ fn essentials(metadata: &SharedMetadata) -> Vec<MetadataEntry> {
 
 async fn simulate(seed: u64) {
     println!("seed {seed}");
-    let (mut world, mut rng) = (World::new(seed), StdRng::seed_from_u64(seed));
+    let mut world = World::new(seed);
+    let mut rng = StdRng::seed_from_u64(seed);
     world.settle().await;
     *world.objects.chance.lock() = Some(StdRng::seed_from_u64(!seed));
     let mut failures = 0;
@@ -227,7 +225,8 @@ async fn every_revision_is_restored_exactly_after_failed_repeated_and_late_uploa
 #[tokio::test]
 async fn the_retention_trusts_neither_a_fast_clock_nor_an_unread_backup() {
     const HOUR: Duration = Duration::from_secs(3600);
-    let (mut world, mut rng) = (World::new(0), StdRng::seed_from_u64(0));
+    let mut world = World::new(0);
+    let mut rng = StdRng::seed_from_u64(0);
     let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
     let mut leader = Shipper::new(world.archive.clone());
     for age in [3 * HOUR, 2 * HOUR, Duration::ZERO] {

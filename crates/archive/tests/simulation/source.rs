@@ -109,7 +109,8 @@ impl Source {
 
     pub(crate) fn backup(&self) -> (Position, Vec<Bytes>) {
         let view = self.store.snapshot().unwrap();
-        let (header, mut pieces) = (view.header(), Vec::new());
+        let header = view.header();
+        let mut pieces = Vec::new();
         let state = etcd::State {
             compacted: header.compacted,
             applied: (header.index, 1),
@@ -120,7 +121,8 @@ impl Source {
             true
         };
         etcd::write_with_authors(&state, || view.records(), || view.authors(), &mut collect).unwrap();
-        let (revision, index) = (header.revision, header.index);
+        let revision = header.revision;
+        let index = header.index;
         (Position { revision, index }, pieces)
     }
 }

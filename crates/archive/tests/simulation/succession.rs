@@ -39,7 +39,8 @@ impl World {
 
     /// The timeline and the revision.
     async fn at(&self, unix_ms: u64) -> Result<(u32, i64), ArchiveError> {
-        let (dir, timelines) = (tempfile::tempdir()?, self.archive.timelines().await?);
+        let dir = tempfile::tempdir()?;
+        let timelines = self.archive.timelines().await?;
         let restoring = self
             .archive
             .restore(&timelines, Point::Time(unix_ms), dir.path(), &|_, _, _| {});

@@ -172,7 +172,8 @@ impl<'a> Pages<'a> {
         }
         // A page that becomes small is merged with a sibling.
         require!(own.len() >= 2, "branch {id} has fewer than two children");
-        let (mut entries, mut depths) = (Vec::new(), BTreeSet::new());
+        let mut entries = Vec::new();
+        let mut depths = BTreeSet::new();
         for element in own {
             let child = self.tree(element.child, false)?;
             // With a smaller key, lookups would work, but a rewritten child would be added to its branch a second time.
@@ -206,10 +207,13 @@ fn is_ascending(elements: &[Element<'_>]) -> bool {
 
 /// Whether a page is a leaf, and its elements.
 fn elements(page: &[u8]) -> Checked<(bool, Vec<Element<'_>>)> {
-    let (kind, count) = (number(page, 8, 2)?, number(page, 10, 2)?);
+    let kind = number(page, 8, 2)?;
+    let count = number(page, 10, 2)?;
     require!(kind == 1 || kind == 2, "neither a leaf nor a branch");
     require!(count < 0xFFFF, "too many elements");
-    let (is_leaf, mut elements, mut taken) = (kind == 2, Vec::new(), 16 + 16 * count);
+    let is_leaf = kind == 2;
+    let mut elements = Vec::new();
+    let mut taken = 16 + 16 * count;
     for at in (16..taken).step_by(16) {
         let field = |index: usize| number(page, at + 4 * index, 4);
         let (flags, position, key_bytes, value_bytes, child) = match is_leaf {

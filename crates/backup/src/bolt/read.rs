@@ -253,7 +253,8 @@ impl<'a, F: ReadAt> Entries<'a, F> {
             return Err(damaged("its pages overlap"));
         }
         let mut head = page.get(8..12).ok_or(damaged("a page is too short"))?;
-        let (kind, count) = (head.get_u16_le(), usize::from(head.get_u16_le()));
+        let kind = head.get_u16_le();
+        let count = usize::from(head.get_u16_le());
         if kind != LEAF && kind != BRANCH {
             return Err(damaged("a page has the wrong kind"));
         }
@@ -317,7 +318,9 @@ fn entry(page: &Bytes, at: usize) -> Result<BucketEntry, BackupError> {
     let mut element = element(page, at)?;
     let flags = element.get_u32_le();
     let mut number = || element.get_u32_le() as usize;
-    let (position, key, value) = (number(), number(), number());
+    let position = number();
+    let key = number();
+    let value = number();
     let from = HEAD_BYTES + at * ELEMENT_BYTES + position;
     if from + key + value > page.len() {
         return Err(damaged("an entry is longer than its page"));

@@ -173,7 +173,9 @@ type Entries = Vec<Entry>;
 impl State {
     /// The entries of the small buckets, in the order of their keys.
     fn buckets(&self) -> Vec<(&'static str, Entries)> {
-        let (mut leases, mut users, mut roles) = (Entries::new(), Entries::new(), Entries::new());
+        let mut leases = Entries::new();
+        let mut users = Entries::new();
+        let mut roles = Entries::new();
         let mut auth = Entries::new();
         for entry in &self.metadata {
             match entry {

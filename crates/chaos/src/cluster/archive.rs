@@ -21,7 +21,8 @@ impl Cluster {
 
     /// Waits until the leader says that the archive can be restored and has caught up.
     pub(crate) async fn archive_is_healthy(&self) -> anyhow::Result<()> {
-        let (client, started) = (self.client()?, Instant::now());
+        let client = self.client()?;
+        let started = Instant::now();
         loop {
             let report = client
                 .cluster_with_copies()
@@ -57,7 +58,8 @@ impl Cluster {
 
     /// Restores every node from the archive as an operator would, and starts it. Returns the restored revision.
     pub(crate) async fn restore(&mut self) -> anyhow::Result<u64> {
-        let (url, variables) = (self.archive()?.url(ARCHIVE), self.archive()?.variables());
+        let url = self.archive()?.url(ARCHIVE);
+        let variables = self.archive()?.variables();
         let quorate = async |arguments: &[&str]| {
             let output = Command::new(this_program()?)
                 .args(arguments)

@@ -28,7 +28,8 @@ impl Disk {
         if image.exists() {
             std::fs::remove_file(&image).with_context(|| format!("cannot remove {}", image.display()))?;
         }
-        let (image, at_text) = (image.display().to_string(), at.display().to_string());
+        let image = image.display().to_string();
+        let at_text = at.display().to_string();
         run(&["truncate", "-s", SIZE, &image])?;
         run(&[
             "mkfs.ext4",

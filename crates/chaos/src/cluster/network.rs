@@ -56,7 +56,8 @@ impl Network {
         if !self.nodes.insert(node) {
             return Ok(());
         }
-        let (name, address) = (namespace(node), address(node));
+        let name = namespace(node);
+        let address = address(node);
         let inside = prefix(node).join(" ");
         run_line(&format!("ip netns add {name}"))?;
         run_line(&format!(

@@ -159,7 +159,8 @@ impl Site {
     }
 
     fn start(&self, node: &mut Node, members: &Members, is_added: bool) -> anyhow::Result<()> {
-        let (name, client_url) = (node.name.clone(), node.client_url.clone());
+        let name = node.name.clone();
+        let client_url = node.client_url.clone();
         let own = node.own()?;
         let mut arguments = match self.plan.software {
             Software::Quorate => vec!["node".to_owned()],

@@ -106,7 +106,8 @@ fn leaders(summary: &Summary, timeline: &Timeline, x: &dyn Fn(u64) -> f64) -> St
             known.push(leader);
         }
         let place = known.iter().position(|name| *name == leader).unwrap_or(0);
-        let (from, width) = (x(reign.from_ns), x(to_ns.max(reign.from_ns)) - x(reign.from_ns));
+        let from = x(reign.from_ns);
+        let width = x(to_ns.max(reign.from_ns)) - x(reign.from_ns);
         let _ = write!(
             svg,
             "<rect x='{from:.1}' y='{}' width='{width:.1}' height='{}' fill='{}'><title>{leader}, term {}</title></rect>",
@@ -165,7 +166,8 @@ fn operations(timeline: &Timeline, x: &dyn Fn(u64) -> f64) -> String {
 fn latencies(timeline: &Timeline, x: &dyn Fn(u64) -> f64) -> String {
     let (top, height) = LATENCY;
     let y = |ms: f64| {
-        let (low, high) = (LATENCY_MS.0.ln(), LATENCY_MS.1.ln());
+        let low = LATENCY_MS.0.ln();
+        let high = LATENCY_MS.1.ln();
         let part = (ms.clamp(LATENCY_MS.0, LATENCY_MS.1).ln() - low) / (high - low);
         top + height - part * height
     };

@@ -45,7 +45,8 @@ pub(super) async fn run(
         pace.wait().await;
         let now = epoch_at(session.recorder.now_ns());
         if now != epoch {
-            (epoch, seen) = (now, HashMap::new());
+            epoch = now;
+            seen = HashMap::new();
         }
         match mix {
             Mix::Everything | Mix::WithoutSets => one(&mut session, &mut rng, mix, epoch, &mut seen).await?,

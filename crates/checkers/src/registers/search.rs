@@ -175,7 +175,8 @@ impl Search<'_> {
     /// Places the last of these steps that leads to a new position.
     fn place_one_of(&mut self, mut choices: Vec<usize>) -> bool {
         while let Some(index) = choices.pop() {
-            let (value_before, low_before) = (self.value, self.low);
+            let value_before = self.value;
+            let low_before = self.low;
             self.placed[index] = true;
             while self.low < self.certain && self.placed[self.low] {
                 self.low += 1;

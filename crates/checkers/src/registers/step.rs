@@ -71,7 +71,8 @@ impl<'a> Touched<'a> {
             } => Touched::Otherwise(Vec::new(), vec![key]),
             Request::Delete { keys } => Touched::Otherwise(vec![keys], Vec::new()),
             Request::Txn(txn) => {
-                let (mut ranges, mut keys) = (Vec::new(), Vec::new());
+                let mut ranges = Vec::new();
+                let mut keys = Vec::new();
                 for op in txn.then.iter().chain(&txn.otherwise) {
                     match op {
                         Op::Read(_) => {}
@@ -186,7 +187,8 @@ fn settle(steps: &mut Vec<Step>, numbers: &mut Numbers<'_>) {
         let Before::Is(value) = steps[observer].before else {
             continue;
         };
-        let (end_ns, hint) = (steps[observer].end_ns, steps[observer].hint.saturating_sub(1));
+        let end_ns = steps[observer].end_ns;
+        let hint = steps[observer].hint.saturating_sub(1);
         if let [writer] = writers[value as usize][..] {
             let writer_step = &mut steps[writer];
             let sooner = writer_step.end_ns > end_ns;

@@ -82,7 +82,8 @@ impl Apart {
     }
 
     fn join(&mut self, one: Id, other: Id) {
-        let (one, other) = (self.group_shortened(one), self.group_shortened(other));
+        let one = self.group_shortened(one);
+        let other = self.group_shortened(other);
         self.0[other as usize] = one;
     }
 

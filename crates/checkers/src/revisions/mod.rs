@@ -39,7 +39,8 @@ pub(crate) fn check<'a>(
             .filter(|record| past(record) == of_past && Said::of(record).is_some())
             .count() as u64
     };
-    let (mut order, mut past_reads) = (Verdict::Ok, Verdict::Ok);
+    let mut order = Verdict::Ok;
+    let mut past_reads = Verdict::Ok;
     let mut replayed = None;
     match replay(history, names, known, settings, &past) {
         Ok((all, past_failure)) => {
@@ -95,11 +96,9 @@ fn replay<'a>(
         Err(Failure::Undecided(why)) => Some(why),
     };
     // Locks, leases and watches have their own checkers, so their violations are ignored here.
-    (
-        replay.checks_lock_order,
-        replay.checks_lease_expiry,
-        replay.observed,
-    ) = (false, false, Observed::default());
+    replay.checks_lock_order = false;
+    replay.checks_lease_expiry = false;
+    replay.observed = Observed::default();
     let (replayed, failure) = match replay.run(|_| true) {
         Ok(replayed) => (replayed, None),
         Err(failure) => (replay.run(|record| !past(record))?, Some(failure)),

@@ -145,7 +145,8 @@ fn a_write_without_a_watch_event_did_not_happen() {
         )
     };
     let done = |revision: u64| format!(r#"{{"ok":{{"revision":{revision},"reply":"put"}}}}"#);
-    let (first, last) = (put(1, "r/0", &done(2)), put(4, "r/0", &done(4)));
+    let first = put(1, "r/0", &done(2));
+    let last = put(4, "r/0", &done(4));
     let unknown = ["r/1", "s/1"].map(|key| put(2, key, r#"{"unknown":"lost"}"#));
     let kv = |value: u32, revision: u64, version: u64| {
         format!(

@@ -172,7 +172,8 @@ fn a_watch_that_does_not_go_on_where_it_was() {
         let mut parts = history
             .iter_mut()
             .filter(|record| matches!(record.request, Request::Watch { watch: 3, .. }));
-        let (_, second) = (parts.next(), parts.next().expect("the watch has several records"));
+        let _ = parts.next();
+        let second = parts.next().expect("the watch has several records");
         let Request::Watch {
             start_revision: Some(start),
             ..
@@ -282,10 +283,8 @@ fn a_fencing_number_that_falls() {
             }) => Some(fencing),
             _ => None,
         });
-        let (first, last) = (
-            holds.next().expect("an owner"),
-            holds.next_back().expect("another owner"),
-        );
+        let first = holds.next().expect("an owner");
+        let last = holds.next_back().expect("another owner");
         std::mem::swap(first, last);
     });
 }

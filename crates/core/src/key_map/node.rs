@@ -113,7 +113,8 @@ impl<V, S: Summary<V>> Node<V, S> {
     }
 
     fn can_absorb(&self, next: &Self) -> bool {
-        let (own, more) = (self.len(), next.len());
+        let own = self.len();
+        let more = next.len();
         own.min(more) == 0 || own.min(more) < ENTRIES_MIN && own + more <= ENTRIES_MAX - ENTRIES_MIN
     }
 
@@ -216,7 +217,8 @@ impl<V, S: Summary<V>> Node<V, S> {
                 let from = first.map_or(0, |key| page.child(key));
                 let to = end.map_or(page.values.len() - 1, |key| page.child(key));
                 let count = |child: usize| {
-                    let (first, end) = (first.filter(|_| child == from), end.filter(|_| child == to));
+                    let first = first.filter(|_| child == from);
+                    let end = end.filter(|_| child == to);
                     page.values[child].count(first, end, known, counts)
                 };
                 (from..=to).map(count).sum()

@@ -98,7 +98,8 @@ impl<V> Page<V> {
             // All keys of the page are on the same side of it as their prefix.
             return Err(if key < self.prefix() { 0 } else { self.values.len() });
         };
-        let (mut from, mut to) = (0, self.values.len());
+        let mut from = 0;
+        let mut to = self.values.len();
         while from < to {
             let middle = (from + to) / 2;
             match self.key(middle).rest.cmp(rest) {
@@ -167,7 +168,8 @@ impl<V> Page<V> {
             self.prefix = offset(key.len());
         }
         self.set_prefix(shared(self.prefix(), key));
-        let (start, rest) = (self.start(place), &key[self.prefix as usize..]);
+        let start = self.start(place);
+        let rest = &key[self.prefix as usize..];
         make_room(&mut self.bytes, rest.len());
         self.bytes.splice(start..start, rest.iter().copied());
         make_room(&mut self.ends, 1);

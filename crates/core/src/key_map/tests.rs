@@ -63,7 +63,8 @@ fn range() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
 }
 
 fn filled(keys: impl IntoIterator<Item = Vec<u8>>) -> (Map, BTreeMap<Vec<u8>, usize>) {
-    let (mut map, mut model) = (KeyMap::default(), BTreeMap::new());
+    let mut map = KeyMap::default();
+    let mut model = BTreeMap::new();
     for (value, key) in keys.into_iter().enumerate() {
         set(&mut map, &key, value);
         model.insert(key, value);

@@ -214,7 +214,8 @@ fn changes_have_the_same_results_as_in_etcd() {
         (enable(), "etcdserver: root user does not exist"),
     ];
     let mut world = World::new();
-    let (mut actual, mut expected) = (String::new(), String::new());
+    let mut actual = String::new();
+    let mut expected = String::new();
     for (command, answer) in script {
         writeln!(expected, "{command:?}: {answer}").unwrap();
         let answer = match world.change(command.clone()) {
@@ -229,7 +230,8 @@ fn changes_have_the_same_results_as_in_etcd() {
 #[test]
 fn only_administrators_change_users_and_roles() {
     let mut world = World::enabled(&[]);
-    let (root, alice) = (world.user("root"), world.user("alice"));
+    let root = world.user("root");
+    let alice = world.user("alice");
     let add = || Command::Auth(user_add("bob"));
     let refused = |error: AuthError| Err(Error::Auth(error));
     assert_eq!(

@@ -70,11 +70,13 @@ impl Disk {
 
     /// Sweeps all keys. Returns the number of slices.
     pub(crate) fn sweep(&mut self, state: &mut State, max_keys: usize) -> usize {
-        let (mut cursor, mut slices) = (None, 0);
+        let mut cursor = None;
+        let mut slices = 0;
         while slices == 0 || cursor.is_some() {
             let swept = state.sweep(cursor, max_keys);
             self.delete(&swept);
-            (cursor, slices) = (swept.next, slices + 1);
+            cursor = swept.next;
+            slices = slices + 1;
         }
         slices
     }
@@ -111,7 +113,8 @@ pub(crate) fn save(
     max_keys: usize,
     mut between: impl FnMut(&mut State),
 ) -> Vec<Vec<u8>> {
-    let (mut cursor, mut slices) = (None, Vec::new());
+    let mut cursor = None;
+    let mut slices = Vec::new();
     while slices.is_empty() || cursor.is_some() {
         let saved = state.save_keys(cursor, through, max_keys);
         slices.push(saved.bytes);

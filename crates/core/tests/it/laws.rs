@@ -112,7 +112,8 @@ impl World {
     /// Whichever read fails, the command must not change anything.
     fn check_faults(&self, command: &Command) -> TestCaseResult {
         for reads in 0.. {
-            let (mut state, mut effects) = (self.state.clone(), Effects::default());
+            let mut state = self.state.clone();
+            let mut effects = Effects::default();
             self.disk.reads_left.set(Some(reads));
             let outcome = state.apply(&self.disk, command, &mut effects);
             self.disk.reads_left.set(None);
@@ -170,7 +171,8 @@ impl World {
 
     /// Compares leases, their expiry and their keys, and the stored metadata.
     fn check_leases(&self) -> TestCaseResult {
-        let (state, model) = (&self.state, &self.model);
+        let state = &self.state;
+        let model = &self.model;
         prop_assert_eq!(state.clock_ms(), model.clock_ms);
         prop_assert_eq!(
             state.leases().collect::<Vec<_>>(),

@@ -89,7 +89,8 @@ impl Model {
             Command::Auth(_) | Command::As { .. } => unreachable!("not part of this model, see auth.rs"),
             Command::LeaseGrant(grant) if self.leases.contains_key(&grant.id) => Err(Error::LeaseExists),
             Command::LeaseGrant(grant) => {
-                let (id, ttl_s) = (grant.id, grant.ttl_s.max(2));
+                let id = grant.id;
+                let ttl_s = grant.ttl_s.max(2);
                 let end = self.tick(grant.now_ms) + ttl_s as u64 * 1000;
                 self.leases.insert(id, (ttl_s, end));
                 Ok(Response::LeaseGrant { id, ttl_s })

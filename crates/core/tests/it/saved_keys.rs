@@ -21,7 +21,8 @@ fn put(key: &str, value_bytes: usize, lease: i64) -> Put {
 }
 
 fn example() -> (State, Disk) {
-    let (mut state, mut disk) = (State::new(), Disk::default());
+    let mut state = State::new();
+    let mut disk = Disk::default();
     let commands = [
         Command::LeaseGrant(LeaseGrant {
             id: 0x0102,
@@ -83,7 +84,8 @@ fn slices_come_once_and_before_the_records() {
 
 #[test]
 fn large_keys_end_a_slice_early() {
-    let (mut state, mut disk) = (State::new(), Disk::default());
+    let mut state = State::new();
+    let mut disk = Disk::default();
     for letter in ["a", "b", "c", "d"] {
         disk.apply(&mut state, &Command::Put(put(&letter.repeat(100_000), 0, 0)));
     }

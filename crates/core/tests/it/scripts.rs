@@ -300,7 +300,8 @@ fn range(args: &mut ArgumentConsumer<'_>) -> Fallible<Range> {
             .ok_or("there is no such choice")?;
         Ok(i32::try_from(number)?)
     };
-    let (sort_order, sort_target) = (choice("order", &orders)?, choice("by", &targets)?);
+    let sort_order = choice("order", &orders)?;
+    let sort_target = choice("by", &targets)?;
     Ok(Range {
         key: bytes(position(args)?)?,
         range_end: optional_bytes(args.next_pos())?,
@@ -319,7 +320,10 @@ fn range(args: &mut ArgumentConsumer<'_>) -> Fallible<Range> {
 
 fn compare(args: &mut ArgumentConsumer<'_>) -> Fallible<Compare> {
     let range_end = optional_bytes(args.take_key("end"))?;
-    let (key, attribute, is, than) = (position(args)?, position(args)?, position(args)?, position(args)?);
+    let key = position(args)?;
+    let attribute = position(args)?;
+    let is = position(args)?;
+    let than = position(args)?;
     let result = match is {
         "eq" => CompareResult::Equal,
         "ne" => CompareResult::NotEqual,
@@ -357,7 +361,9 @@ fn pair(kv: &KeyValue) -> String {
     } else {
         format!(" lease={}", kv.lease)
     };
-    let (create, modified, version) = (kv.create_revision, kv.mod_revision, kv.version);
+    let create = kv.create_revision;
+    let modified = kv.mod_revision;
+    let version = kv.version;
     format!(
         "{}={} create={create} mod={modified} version={version}{lease}",
         text(&kv.key),

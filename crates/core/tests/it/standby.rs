@@ -46,7 +46,8 @@ impl Cluster {
 
     /// Copies everything that a standby lacks, a few revisions at a time, and restarts it in between.
     fn copy_to(&self, standby: &mut Cluster, revisions: usize) {
-        let (from, compacted) = (standby.state.revision(), self.state.compacted());
+        let from = standby.state.revision();
+        let compacted = self.state.compacted();
         let lacking: Vec<(Revision, Record)> = self
             .disk
             .records
@@ -184,7 +185,8 @@ proptest! {
 
 #[test]
 fn a_lease_that_begins_and_ends_within_one_copy_is_gone() {
-    let (mut source, mut standby) = (Cluster::default(), Cluster::default());
+    let mut source = Cluster::default();
+    let mut standby = Cluster::default();
     standby.change(StandbyChange::Begin(SOURCE)).unwrap();
     let put = Put {
         key: "lock".into(),
@@ -233,7 +235,8 @@ fn a_standby_accepts_nothing_but_copies() {
 
 #[test]
 fn seeing_the_successor_take_over_stops_no_primary_and_ends_no_cutover() {
-    let (mut cluster, seen) = (Cluster::default(), StandbyChange::redirect(Source::succeeded(7)));
+    let mut cluster = Cluster::default();
+    let seen = StandbyChange::redirect(Source::succeeded(7));
     cluster.apply(put()).unwrap();
     assert_eq!(cluster.change(seen.clone()), Err(StandbyError::NotStandby.into()));
     for token in [0, u32::MAX] {

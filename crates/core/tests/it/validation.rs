@@ -77,7 +77,8 @@ fn delete(key: &'static str, range_end: &'static str) -> Op {
 }
 
 fn compare(key: &'static str) -> Compare {
-    let (result, target) = (CompareResult::Equal, CompareTarget::Version(0));
+    let result = CompareResult::Equal;
+    let target = CompareTarget::Version(0);
     Compare {
         key: key.into(),
         range_end: "".into(),

@@ -336,7 +336,8 @@ pub(super) fn offset(word: &str) -> Option<Offset> {
         None if amount.len() > 2 => amount.split_at_checked(amount.len() - 2)?,
         None => (amount, "0"),
     };
-    let (hours, minutes) = (i32::from(small_number(hours)?), i32::from(small_number(minutes)?));
+    let hours = i32::from(small_number(hours)?);
+    let minutes = i32::from(small_number(minutes)?);
     if !(name.is_empty() || is_utc(name)) || hours > OFFSET_HOURS_MAX || minutes >= 60 {
         return None;
     }

@@ -44,7 +44,8 @@ impl AsyncRead for Pieces {
 fn passed_on(frames: &[u8], piece_bytes: usize, buffer_bytes: usize) -> Vec<u8> {
     let sent = [&PREFACE, frames].concat();
     let mut stream = AnyAuthority::new(Pieces(sent.chunks(piece_bytes).map(Vec::from).collect()));
-    let (mut all, mut buffer) = (Vec::new(), vec![0; buffer_bytes]);
+    let mut all = Vec::new();
+    let mut buffer = vec![0; buffer_bytes];
     while let length @ 1.. = stream.read(&mut buffer).now_or_never().unwrap().unwrap() {
         all.extend(&buffer[..length]);
         assert!(stream.held.len() <= 9 + PAYLOAD_BYTES_MAX as usize + 2 * buffer_bytes);
@@ -157,7 +158,8 @@ fn a_frame_that_is_too_large_is_not_held_back() {
 /// The client refers to every entry that is left in its table, while new authorities evict old ones.
 #[tokio::test]
 async fn h2_accepts_all_and_finds_them_in_its_table() {
-    let (mut sent, mut expected) = ([&PREFACE[..], &frame(4, 0, 0, &[])].concat(), Vec::new());
+    let mut sent = [&PREFACE[..], &frame(4, 0, 0, &[])].concat();
+    let mut expected = Vec::new();
     let mut request = |field: &[u8], authority: &str| {
         let stream = 2 * expected.len() as u32 + 1;
         sent.extend(frame(1, 0x5, stream, &[b"\x83\x86\x84", field].concat()));

@@ -45,7 +45,8 @@ impl Draft {
 
     /// Whether the frames of the next block can be added.
     pub(crate) fn has_room_for(&self, next: &Draft) -> bool {
-        let ((stored, plain), (more_stored, more_plain)) = (self.bytes(), next.bytes());
+        let (stored, plain) = self.bytes();
+        let (more_stored, more_plain) = next.bytes();
         self.layout == Layout::Frames
             && stored + more_stored <= STORED_BYTES_MAX
             && plain + more_plain <= PLAIN_BYTES_MAX

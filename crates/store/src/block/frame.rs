@@ -52,7 +52,9 @@ impl<'a> FrameView<'a> {
     /// Takes a frame off the front of the payload of the block at `block`.
     pub(super) fn take(block: Revision, input: &mut &'a [u8]) -> Result<FrameView<'a>, Damage> {
         let first = take_revision(block, input)?;
-        let (kind, plain_bytes, length) = (take_varint(input)?, take_varint(input)?, take_varint(input)?);
+        let kind = take_varint(input)?;
+        let plain_bytes = take_varint(input)?;
+        let length = take_varint(input)?;
         Ok(FrameView {
             first,
             is_single: kind & 1 == 1,

@@ -65,7 +65,8 @@ impl Block {
 
     /// The last block up to a bound.
     pub(crate) fn last(engine: &dyn Engine, to: Bound<Revision>) -> Result<Option<Block>, StoreFault> {
-        let (from, to) = (Key::block_bytes(Revision::default()), to.map(Key::block_bytes));
+        let from = Key::block_bytes(Revision::default());
+        let to = to.map(Key::block_bytes);
         match engine.last((Bound::Included(&from), to.as_ref().map(|key| &key[..])))? {
             Some((key, value)) => Ok(Some(Block::decode(&key, &value)?)),
             None => Ok(None),

@@ -42,7 +42,8 @@ fn blocks(builder: &mut Builder, records: &[(Revision, Record)]) -> Vec<Block> {
 }
 
 fn records_of(blocks: &[Block]) -> Vec<(Revision, Record)> {
-    let (dictionaries, mut last) = (Dictionaries::default(), Revision::default());
+    let dictionaries = Dictionaries::default();
+    let mut last = Revision::default();
     let mut records = Vec::new();
     for block in blocks {
         for entry in block.verify(&mut last, &dictionaries).unwrap().records() {
@@ -63,7 +64,8 @@ fn history() -> impl Strategy<Value = Vec<(Revision, Record)>> {
         (0..9_000_usize, any::<u8>()).prop_map(|(length, byte)| vec![byte; length]),
     ];
     prop::collection::vec((0..3_i64, value), 1..60).prop_map(|writes| {
-        let (mut main, mut sub) = (2, 0);
+        let mut main = 2;
+        let mut sub = 0;
         let record = |(step, value)| {
             (main, sub) = if step == 0 {
                 (main, sub + 1)

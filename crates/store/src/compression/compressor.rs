@@ -245,7 +245,8 @@ mod tests {
 
     #[test]
     fn a_sample_of_earlier_data_does_not_displace_an_adopted_dictionary() {
-        let (theirs, engine) = (MemEngine::default(), MemEngine::default());
+        let theirs = MemEngine::default();
+        let engine = MemEngine::default();
         let mut source = Compressor::new(Arc::default(), SAMPLE_BYTES);
         feed(&mut source, &theirs, (0..100).map(|number| object(2, number)));
         let mut compressor = Compressor::new(Arc::default(), SAMPLE_BYTES);

@@ -351,7 +351,8 @@ impl Engine for SledEngine {
 impl Drop for SledEngine {
     fn drop(&mut self) {
         // sled flushes when its last handle is dropped, and panics on an error.
-        let (db, tree) = (self.db.take(), self.tree.take());
+        let db = self.db.take();
+        let tree = self.tree.take();
         let closed = caught(|| {
             drop((tree, db));
             Ok(())

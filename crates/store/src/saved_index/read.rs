@@ -59,10 +59,8 @@ struct Dropped {
 impl Dropped {
     fn read(engine: &dyn Engine) -> Result<Dropped, StoreFault> {
         let mut dropped = Dropped::default();
-        let (from, to) = (
-            Key::Dropped(Revision::default()).to_bytes(),
-            Key::FIRST_AUTHORS.to_bytes(),
-        );
+        let from = Key::Dropped(Revision::default()).to_bytes();
+        let to = Key::FIRST_AUTHORS.to_bytes();
         for pair in engine.scan((Bound::Included(&from), Bound::Excluded(&to))) {
             let (key, value) = pair?;
             let Key::Dropped(mut at) = Key::from_bytes(&key)? else {

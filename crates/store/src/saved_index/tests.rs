@@ -237,7 +237,8 @@ fn damaged(is_kind: fn(Key<'_>) -> bool, is_missing: bool) -> SimDir {
     );
     sweep(&store);
     drop(store);
-    let (engine, key) = (engine(&dir), keys_of(&dir, is_kind).remove(0));
+    let engine = engine(&dir);
+    let key = keys_of(&dir, is_kind).remove(0);
     let mut value = engine.get(&key).unwrap().unwrap().to_vec();
     *value.last_mut().unwrap() ^= 1;
     let mut batch = Batch::default();

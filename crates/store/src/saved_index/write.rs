@@ -90,10 +90,8 @@ fn remove(
     batch: &mut Batch,
     is_kept: impl Fn(&[u8]) -> bool,
 ) -> Result<(), EngineError> {
-    let (from, to) = (
-        Key::IndexPart { copy: 0, part: 0 }.to_bytes(),
-        Key::FIRST_AUTHORS.to_bytes(),
-    );
+    let from = Key::IndexPart { copy: 0, part: 0 }.to_bytes();
+    let to = Key::FIRST_AUTHORS.to_bytes();
     engine.lengths((Bound::Included(&from), Bound::Excluded(&to)), &mut |key, _| {
         if !is_kept(key) {
             batch.delete(Bytes::copy_from_slice(key));

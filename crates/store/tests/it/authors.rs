@@ -118,7 +118,8 @@ fn an_author_that_repeats_takes_a_few_bytes_until_it_is_swept() {
         sweep(&store);
         (before, size())
     };
-    let (with, without) = (used(true), used(false));
+    let with = used(true);
+    let without = used(false);
     assert!(with.0 - without.0 < 5 * 10_000, "{with:?} {without:?}");
     assert!(with.1 < without.1 + 1_000, "{with:?} {without:?}");
 }

@@ -77,7 +77,9 @@ fn flipped_bits_are_found_or_harmless() {
     let given = std::env::var("QUORATE_FLIPS").ok();
     let flips = given.map_or(FLIPS, |flips| flips.parse().expect("QUORATE_FLIPS is a number"));
     let mut numbers = Numbers::new(7);
-    let (mut refused, mut faulty, mut harmless) = (0, 0, 0);
+    let mut refused = 0;
+    let mut faulty = 0;
+    let mut harmless = 0;
     for flip in 0..flips {
         let bad = dir.path().join(format!("bad-{flip}"));
         copy(&good, &bad);
@@ -126,7 +128,8 @@ fn flip_value(dir: &Path, place: impl FnOnce(u64) -> u64) {
         .write(true)
         .open(path)
         .expect("opens");
-    let (at, mut byte) = (place(file.metadata().expect("a file").len()), [0]);
+    let at = place(file.metadata().expect("a file").len());
+    let mut byte = [0];
     file.read_exact_at(&mut byte, at).expect("reads");
     file.write_all_at(&[!byte[0]], at).expect("writes");
 }
@@ -150,7 +153,8 @@ fn what_a_scrub_finds_is_rejected_or_gone_after_the_next_open() {
         store.sync().expect("syncs");
         scrub(&store).expect("intact");
     }
-    let (mut numbers, mut found) = (Numbers::new(7), 0);
+    let mut numbers = Numbers::new(7);
+    let mut found = 0;
     for flip in 0..12 {
         let bad = dir.path().join(format!("bad-{flip}"));
         copy(&good, &bad);

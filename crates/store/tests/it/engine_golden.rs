@@ -80,8 +80,10 @@ impl Runner {
     /// `scan` prints every pair of the range, `count` a summary of them, `last` the last one.
     fn range(&self, command: &Command) -> Result<String, Box<dyn Error>> {
         let mut args = command.consume_args();
-        let (from, to) = (args.take_key("from"), args.take_key("to"));
-        let (after, through) = (args.take_key("after"), args.take_key("through"));
+        let from = args.take_key("from");
+        let to = args.take_key("to");
+        let after = args.take_key("after");
+        let through = args.take_key("through");
         args.reject_next()?;
         let lower = bound(from, after);
         let upper = bound(through, to);

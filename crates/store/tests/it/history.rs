@@ -35,7 +35,8 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// All of the history from a revision on, in as many calls as necessary.
 fn read_all(store: &Store, from: i64, limits: HistoryLimits, last: u8) -> Option<Vec<(Revision, Record)>> {
-    let (mut next, mut read) = (from, Vec::new());
+    let mut next = from;
+    let mut read = Vec::new();
     loop {
         let wanted = |key: &[u8]| key.last().is_some_and(|&letter| letter >= last);
         let history = match store.history(next, wanted, limits) {
@@ -153,7 +154,8 @@ fn history_is_whole_while_records_move_from_the_queue_to_the_engine() {
     };
     std::thread::scope(|scope| {
         let follower = scope.spawn(|| {
-            let (mut next, mut seen) = (2, 0);
+            let mut next = 2;
+            let mut seen = 0;
             while seen < 4_000 {
                 let history = store.history(next, |_| true, limits).expect("reads");
                 let mut expected = next;

@@ -80,7 +80,9 @@ fn disk_use_is_in_proportion_to_what_can_be_read() {
     let path = dir.path().join("store");
     let mut store = Store::open(&path, options()).expect("opens");
     let start = Instant::now();
-    let (mut index, mut written, mut longest) = (0, 0, Duration::ZERO);
+    let mut index = 0;
+    let mut written = 0;
+    let mut longest = Duration::ZERO;
     let mut round = 0;
     while round < ROUNDS_MIN || start.elapsed() < Duration::from_secs(seconds) {
         round += 1;

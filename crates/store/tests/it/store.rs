@@ -196,13 +196,12 @@ fn a_path_that_is_no_directory_is_an_error() {
 #[test]
 fn a_snapshot_is_consistent_and_replaces_the_old_contents() {
     let parent = tempfile::tempdir().expect("a directory");
-    let (from, to) = (open(&parent.path().join("from")), open(&parent.path().join("to")));
+    let from = open(&parent.path().join("from"));
+    let to = open(&parent.path().join("to"));
     apply_log(&from, 400, 32);
     apply_log(&to, 30, 32);
-    let (hash, range) = (
-        from.hash_kv(0).expect("hashes"),
-        from.range(&all()).expect("reads"),
-    );
+    let hash = from.hash_kv(0).expect("hashes");
+    let range = from.range(&all()).expect("reads");
     let view = from.snapshot().expect("a view");
     // Writes continue, and everything in the view is compacted.
     apply_log(&from, 900, 32);
@@ -279,10 +278,8 @@ fn a_snapshot_is_consistent_and_replaces_the_old_contents() {
 #[test]
 fn an_abandoned_install_leaves_nothing_behind() {
     let parent = tempfile::tempdir().expect("a directory");
-    let (from, dir) = (
-        Store::in_memory(options()).expect("opens"),
-        parent.path().join("to"),
-    );
+    let from = Store::in_memory(options()).expect("opens");
+    let dir = parent.path().join("to");
     let to = open(&dir);
     apply_log(&from, 300, 32);
     let view = from.snapshot().expect("a view");
@@ -311,10 +308,8 @@ fn an_abandoned_install_leaves_nothing_behind() {
 #[test]
 fn an_interrupted_transfer_of_a_snapshot_is_resumed() {
     const CHUNK_BYTES: usize = 200;
-    let (from, to) = (
-        Store::in_memory(options()).expect("opens"),
-        Store::in_memory(options()).expect("opens"),
-    );
+    let from = Store::in_memory(options()).expect("opens");
+    let to = Store::in_memory(options()).expect("opens");
     // A sync ends a block, and a chunk has at least one.
     for through in (20..=3_000).step_by(20) {
         apply_log(&from, through, 32);
@@ -482,7 +477,8 @@ fn a_sweep_frees_space_and_continues_after_a_restart() {
     store
         .apply(&[(3001, Some(compact))], Bytes::new())
         .expect("applies");
-    let (hash, live) = (store.hash_kv(0).expect("hashes"), store.live_bytes());
+    let hash = store.hash_kv(0).expect("hashes");
+    let live = store.live_bytes();
     let gone = Range {
         revision: 2899,
         ..all()

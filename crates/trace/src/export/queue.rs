@@ -57,7 +57,8 @@ impl Backlog {
     fn sent(&self, spans: usize, problem: Option<&str>) {
         self.is_failing.store(problem.is_some(), Relaxed);
         let lost = self.dropped.swap(0, Relaxed) + problem.map_or(0, |_| spans);
-        let (url, mut outage) = (&self.url, self.outage.lock());
+        let url = &self.url;
+        let mut outage = self.outage.lock();
         if lost > 0 {
             if outage.is_none() {
                 let problem =

@@ -68,7 +68,8 @@ impl Exporter {
     /// Blocks until the collector has the spans, or returns why it may not have them.
     pub(super) fn send(&self, spans: Vec<SpanData>) -> Result<(), String> {
         let sent = async { tokio::time::timeout(self.timeout, self.otlp.export(spans)).await };
-        let (outcome, cause) = (self.runtime.block_on(sent), self.cause.lock().take());
+        let outcome = self.runtime.block_on(sent);
+        let cause = self.cause.lock().take();
         match outcome {
             Ok(Ok(())) => Ok(()),
             Ok(Err(OTelSdkError::InternalFailure(problem))) => Err(cause.unwrap_or(problem)),

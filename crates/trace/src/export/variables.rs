@@ -81,7 +81,8 @@ impl<'a> Variables<'a> {
             let decode = |text| percent_decode_str(clean(text)).decode_utf8().ok();
             accept(&decode(key).filter(|key| !key.is_empty())?, &decode(value)?)
         };
-        let (mut accepted, mut first_invalid) = (Vec::new(), None);
+        let mut accepted = Vec::new();
+        let mut first_invalid = None;
         for (number, entry) in (1..).zip(list.split(',')) {
             match pair(entry) {
                 Some(pair) => accepted.push(pair),

@@ -58,7 +58,8 @@ impl FileData {
     }
 
     pub(super) fn flip(&mut self, bit: u64) -> bool {
-        let (byte, mask) = ((bit / 8) as usize, 1 << (bit % 8));
+        let byte = (bit / 8) as usize;
+        let mask = 1 << (bit % 8);
         for bytes in [&mut self.visible, &mut self.durable] {
             match bytes.get_mut(byte) {
                 Some(byte) => *byte ^= mask,

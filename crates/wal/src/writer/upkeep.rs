@@ -119,7 +119,8 @@ impl Writer {
     /// Clears the next part of a new segment once the previous one is half used. Errors are ignored: a write to
     /// the same part would report them.
     fn clear_ahead(&mut self) {
-        let (written, bytes) = (self.end.written, self.active().bytes);
+        let written = self.end.written;
+        let bytes = self.active().bytes;
         let from = self.cleared.max(written);
         if !self.active().is_recycled && from < bytes && from - written < CLEAR_BYTES / 2 {
             self.cleared = from.saturating_add(CLEAR_BYTES).min(bytes);

@@ -49,7 +49,10 @@ fn recover(disk: &SimDisk, run: Option<&Run>, start: &Model) -> Model {
 #[test]
 fn a_power_cut_at_any_operation_loses_nothing_acknowledged() {
     const REQUESTS: usize = 60;
-    let (mut cuts, mut torn, mut acknowledged, mut rolled) = (0u64, 0u64, 0usize, false);
+    let mut cuts = 0u64;
+    let mut torn = 0u64;
+    let mut acknowledged = 0usize;
+    let mut rolled = false;
     for seed in 1..=3u64 {
         let whole = SimDisk::new();
         let run = run_until(&whole, u64::MAX, &Model::default(), seed, REQUESTS).unwrap();

@@ -78,7 +78,8 @@ fn flip_in_closed_log(disk: &SimDisk, run: &Run, step: u64) {
     run.wal.close();
     let used = used(disk);
     let last = used.keys().next_back().expect("a segment").clone();
-    let (mut found, mut harmless) = (0, 0);
+    let mut found = 0;
+    let mut harmless = 0;
     for (name, bit) in bits(disk, step) {
         let flipped = disk.fork();
         assert!(flipped.flip_bit(&name, bit));
@@ -121,7 +122,8 @@ fn a_flip_after_a_power_cut_costs_at_most_the_last_batch_and_is_reported() {
 fn flip_after_power_cut(disk: &SimDisk, run: &Run, step: u64) {
     // The durability mark after the last batch was never synced, so nothing proves that the batch was durable.
     disk.crash(Crash::LoseAll);
-    let (mut found, mut cut) = (0, 0);
+    let mut found = 0;
+    let mut cut = 0;
     for (name, bit) in bits(disk, step) {
         let flipped = disk.fork();
         assert!(flipped.flip_bit(&name, bit));

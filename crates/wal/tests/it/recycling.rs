@@ -60,7 +60,8 @@ fn a_power_cut_or_an_error_at_any_operation_loses_nothing_acknowledged() {
     let mut torn = 0;
     for seed in 0..2 {
         let (whole, mut run) = recycled(seed);
-        let (first, newest) = (whole.operations() + 1, segments(&whole).pop());
+        let first = whole.operations() + 1;
+        let newest = segments(&whole).pop();
         run.drive(70);
         assert!(segments(&whole).first() > newest.as_ref(), "nothing was recycled");
         for operation in first..=whole.operations() {

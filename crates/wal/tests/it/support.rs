@@ -204,7 +204,8 @@ impl Run {
 
     /// The callback of a request whose changes are the last ones in `history`.
     fn ack(&self) -> impl FnOnce(io::Result<()>) + Send + 'static {
-        let (acked, upto) = (Arc::clone(&self.acked), self.history.len() - 1);
+        let acked = Arc::clone(&self.acked);
+        let upto = self.history.len() - 1;
         move |result| {
             if result.is_ok() {
                 assert!(

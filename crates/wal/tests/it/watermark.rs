@@ -97,7 +97,8 @@ fn the_last_entries_are_covered_when_the_log_closes_or_has_been_idle() {
     let (wal, _) = open_with_watermark(disk.mount(), small(SEGMENT_BYTES), interval).unwrap();
     let (sender, ends) = mpsc::channel();
     for index in 0..2 {
-        let (sender, live) = (sender.clone(), disk.clone());
+        let sender = sender.clone();
+        let live = disk.clone();
         wal.append(vec![entry(1, index, b"value")], move |_| {
             sender.send(end(&live)).unwrap();
         });

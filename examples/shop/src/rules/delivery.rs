@@ -127,10 +127,12 @@ mod tests {
             ("image_url", json!("")),
         ];
         for subset in 0..1 << changes.len() {
-            let (mut update, mut expected) = (json!({"name": "Hat"}), hat());
+            let mut update = json!({"name": "Hat"});
+            let mut expected = hat();
             let chosen = changes.iter().enumerate().filter(|(at, _)| subset >> at & 1 == 1);
             for (_, (field, value)) in chosen {
-                (update[field], expected[field]) = (value.clone(), value.clone());
+                update[field] = value.clone();
+                expected[field] = value.clone();
             }
             let (product, stock) = deliver(&update, Some(&known)).unwrap();
             let mut found = json!(product);

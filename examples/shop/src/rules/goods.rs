@@ -96,7 +96,8 @@ impl Filter {
             let message = format!("search for up to {SEARCH_CHARS_MAX} characters");
             return Err(Problem::invalid("q", message));
         }
-        let (q, category) = (self.q.to_lowercase(), self.category.trim().to_lowercase());
+        let q = self.q.to_lowercase();
+        let category = self.category.trim().to_lowercase();
         if !category.is_empty() {
             items.retain(|item| item.product.category.to_lowercase() == category);
         }

@@ -102,7 +102,8 @@ pub(super) struct CartForm(pub(super) Vec<(String, String)>);
 impl CartForm {
     /// The quantity of each line. It is 0 for a line whose Remove button was pressed.
     pub(super) fn wishes(&self) -> Result<Vec<Wish>, Problem> {
-        let (ids, quantities) = (self.values("product_id"), self.values("quantity"));
+        let ids = self.values("product_id");
+        let quantities = self.values("quantity");
         if ids.len() != quantities.len() {
             return Err(unreadable());
         }

@@ -180,7 +180,8 @@ async fn until_x_cache(shop: &Shop, expected: &str) {
 
 async fn products_come_from_the_store_until_all_are_in_memory(shop: &Shop) {
     // A catalogue that starts now can read this product, but not all of them.
-    let (root, role) = (shop.store("root"), "catalogue");
+    let root = shop.store("root");
+    let role = "catalogue";
     for prefix in ["shop/products/", "shop/stock/"] {
         let all = AuthRoleRevokePermissionRequest {
             role: role.to_owned(),
@@ -269,7 +270,8 @@ async fn bad_forms_change_nothing(shop: &Shop, ada: &Customer) {
             "{path} {form}: {found:?} {page}"
         );
     };
-    let (pieces, unreadable) = ("Enter a number of pieces", "The form or the address is not valid");
+    let pieces = "Enter a number of pieces";
+    let unreadable = "The form or the address is not valid";
     for (path, form, status, part) in [
         ("/checkout", "total_price=abc", 422, "price is not valid"),
         ("/checkout", "total_price=", 422, "price is not valid"),
@@ -373,10 +375,8 @@ async fn expired_token(shop: &Shop, user_id: &str) -> String {
 }
 
 async fn errors_change_nothing(shop: &Shop) {
-    let (ada, eve) = (
-        shop.log_in("ada", "correct horse").await,
-        shop.customer("eve").await,
-    );
+    let ada = shop.log_in("ada", "correct horse").await;
+    let eve = shop.customer("eve").await;
     let (_, before) = shop.get("/products", None).await.unwrap();
     let wrong = |quantity: Value| json!({"user_id": ada.id, "products": [{"product_id": "straw-hat", "quantity": quantity}]});
     for (body, status, field) in [

@@ -84,7 +84,8 @@ pub(crate) async fn run(global: &Global, command: &ArchiveCommand) -> Outcome {
         cluster = Some((client, due));
     }
     let first = verify::first_backup(&mut timeline, all)?;
-    let (timeline, dir) = (&timeline, &scratch.clone().unwrap_or_else(std::env::temp_dir));
+    let timeline = &timeline;
+    let dir = &scratch.clone().unwrap_or_else(std::env::temp_dir);
     let (reached, contents) = Drill {
         archive,
         timeline,
@@ -106,7 +107,8 @@ pub(crate) async fn run(global: &Global, command: &ArchiveCommand) -> Outcome {
 }
 
 async fn list(global: &Global, url: &str) -> Outcome {
-    let (read, mut listed) = (ReadFlags::default(), Vec::new());
+    let read = ReadFlags::default();
+    let mut listed = Vec::new();
     let archive = read.open(url)?;
     let timelines = read.timelines(&archive).await?;
     let default = timelines
@@ -157,10 +159,8 @@ fn as_json(listed: &[(Vec<Span>, Timeline)], default: Option<u32>) -> String {
 }
 
 fn as_table(listed: &[(Vec<Span>, Timeline)], default: Option<u32>) -> String {
-    let (mut rows, mut notes) = (
-        table(["TIMELINE", "FROM", "TO", "REVISIONS", "FULL BACKUPS"]),
-        String::new(),
-    );
+    let mut rows = table(["TIMELINE", "FROM", "TO", "REVISIONS", "FULL BACKUPS"]);
+    let mut notes = String::new();
     for (spans, timeline) in listed {
         for Span {
             first, last, backups, ..
@@ -196,7 +196,8 @@ fn as_table(listed: &[(Vec<Span>, Timeline)], default: Option<u32>) -> String {
             .filter(|(applies, _)| *applies)
             .map(|(_, remark)| *remark)
             .collect();
-        let (number, cluster_id) = (timeline.number, timeline.cluster_id().unwrap_or(0));
+        let number = timeline.number;
+        let cluster_id = timeline.cluster_id().unwrap_or(0);
         notes += &format!(
             "Timeline {number}: cluster {cluster_id:x}, {}{}{remarks}\n",
             origin(timeline, listed),

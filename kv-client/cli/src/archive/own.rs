@@ -17,7 +17,9 @@ pub(crate) async fn read_own(
     read: &ReadFlags,
     to: When,
 ) -> Result<Restored, Failure> {
-    let (archive, point, dir) = (read.open(url)?, point_of(Some(to))?, std::env::temp_dir());
+    let archive = read.open(url)?;
+    let point = point_of(Some(to))?;
+    let dir = std::env::temp_dir();
     let mut timelines = read.timelines(&archive).await?;
     if read.timeline.is_some() {
         return read_from(&archive, &timelines, point, &dir).await;

@@ -85,7 +85,8 @@ impl Drill<'_> {
     /// Restores from each of these full backups to the next one, which must have the same keys, and from the last one to the newest point.
     /// Prints a line for each, and returns that point.
     pub(super) async fn run(&self, backups: &[BackupInfo]) -> Result<(Reached, Contents), Failure> {
-        let (mut expected, mut last) = (None, None);
+        let mut expected = None;
+        let mut last = None;
         for (at, backup) in backups.iter().enumerate() {
             let next = backups.get(at + 1).map(|next| next.position.revision);
             let point = next.map_or(Point::Newest, Point::UpTo);
@@ -96,7 +97,9 @@ impl Drill<'_> {
             }
             // Otherwise a gap is between them.
             expected = (next == Some(reached.revision)).then_some(contents);
-            let (keys, hash, from) = (count(contents.0, "key"), contents.1, backup.position.revision);
+            let keys = count(contents.0, "key");
+            let hash = contents.1;
+            let from = backup.position.revision;
             print(format!(
                 "Restored {reached} from the full backup of revision {from}: {keys}, hash {hash:032x}\n"
             ))?;

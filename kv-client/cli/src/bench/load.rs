@@ -109,7 +109,8 @@ impl Keys {
             return Vec::new();
         };
         let after = |key: Bytes| Bytes::from([&key[..], b"\0"].concat());
-        let (from, to) = (self.key(first), self.key(first + more));
+        let from = self.key(first);
+        let to = self.key(first + more);
         // The largest number with this many digits is followed by 0.
         let digits = u32::try_from(self.digits).ok();
         match digits.and_then(|digits| 10_u64.checked_pow(digits)) {
@@ -240,7 +241,8 @@ pub(super) struct Results {
 
 impl Results {
     pub(super) fn new() -> Results {
-        let (writes, reads) = (Latencies::new(), Latencies::new());
+        let writes = Latencies::new();
+        let reads = Latencies::new();
         Results {
             writes,
             reads,

@@ -104,7 +104,8 @@ pub(crate) async fn run(global: &Global, args: &LockBenchArgs) -> Result<Exit, F
 
 impl Contender {
     async fn run(mut self, done: Arc<AtomicU64>) -> Results {
-        let (plan, mut results) = (self.plan.clone(), Results::new());
+        let plan = self.plan.clone();
+        let mut results = Results::new();
         let mut is_interrupted = plan.is_interrupted.subscribe();
         while let Some((_, due)) = plan.pace.next().await {
             if self.lease.is_some_and(|(_, asked)| asked.elapsed() > TTL / 2) {
@@ -135,7 +136,8 @@ impl Contender {
     }
 
     async fn turn(&self, lease: i64) -> Result<(), internals::Failure> {
-        let (name, channel) = (self.plan.name.clone(), self.channel().await?);
+        let name = self.plan.name.clone();
+        let channel = self.channel().await?;
         let mut locks = LockClient::with_origin(channel.clone(), channel.origin);
         let key = locks.lock(LockRequest { name, lease }).await?.into_inner().key;
         locks.unlock(UnlockRequest { key }).await?;
@@ -146,7 +148,8 @@ impl Contender {
         if let Some((id, _)) = self.lease {
             return Ok(id);
         }
-        let (asked, ttl) = (Instant::now(), TTL.as_secs().cast_signed());
+        let asked = Instant::now();
+        let ttl = TTL.as_secs().cast_signed();
         let channel = self.channel().await?;
         let mut leases = LeaseClient::with_origin(channel.clone(), channel.origin);
         let granted = leases.lease_grant(LeaseGrantRequest { ttl, id: 0 }).await?;

@@ -144,7 +144,8 @@ impl<'a> Load<'a> {
 
 /// Calls `stop` after Ctrl-C, so that the results so far are reported, unless the result has been dropped.
 pub(super) fn on_interrupt(stop: impl FnOnce() + Send + 'static) -> Result<JoinSet<()>, Failure> {
-    let (mut interrupts, mut listening) = (Interrupts::listen()?, JoinSet::new());
+    let mut interrupts = Interrupts::listen()?;
+    let mut listening = JoinSet::new();
     listening.spawn(async move {
         interrupts.next().await;
         stop();

@@ -128,7 +128,8 @@ pub(super) async fn open(
         if opening.len() >= OPENING_MAX {
             watches.extend(opened(&mut opening).await?);
         }
-        let (client, request) = (client.clone(), request.clone());
+        let client = client.clone();
+        let request = request.clone();
         opening.spawn(async move { client.watch(request).await });
     }
     while !opening.is_empty() {

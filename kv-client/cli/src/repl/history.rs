@@ -64,7 +64,8 @@ mod tests {
     #[test]
     fn only_a_file_within_the_limit_is_read() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, mut history) = (dir.path().join("history"), FileHistory::new());
+        let file = dir.path().join("history");
+        let mut history = FileHistory::new();
         assert_eq!(load_from(&file, &mut history), Ok(true));
         assert_eq!(load_from(Path::new("/dev/zero"), &mut history), Ok(false));
         let large = std::fs::File::create(&file).unwrap();

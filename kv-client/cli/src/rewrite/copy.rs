@@ -22,7 +22,8 @@ pub(super) async fn read(
     keys: Selector,
     to: Option<When>,
 ) -> Result<Job, Failure> {
-    let (path, mut spool) = (Path::new(place), Spool::default());
+    let path = Path::new(place);
+    let mut spool = Spool::default();
     if path.is_dir() {
         let hint = "specify a file from `snapshot save`, or the URL of an archive, such as file:///PATH";
         return Err(Failure::usage(format!("{place} is a directory"), hint));
@@ -86,7 +87,8 @@ fn from_backup(
         }
         None => None,
     };
-    let (progress, mut followed) = (snapshot::progress("reading"), Ok(()));
+    let progress = snapshot::progress("reading");
+    let mut followed = Ok(());
     progress.set_length(path.metadata().map_or(0, |file| file.len()));
     let summary = database.check_each(|at, record| {
         if let Record::Put(kv) = record {
@@ -98,7 +100,8 @@ fn from_backup(
     });
     let summary = summary.map_err(|error| snapshot::unreadable(path, error))?;
     followed?;
-    let (revision, oldest) = (wanted.unwrap_or(summary.revision), summary.compacted.max(1));
+    let revision = wanted.unwrap_or(summary.revision);
+    let oldest = summary.compacted.max(1);
     if !(oldest..=summary.revision).contains(&revision) {
         let what = format!(
             "{} has the revisions from {oldest} to {}",

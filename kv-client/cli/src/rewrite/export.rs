@@ -19,7 +19,8 @@ pub(super) async fn run(client: &Client, prefix: &[u8], revision: i64) -> Outcom
         "{wide_bar} {human_pos} of {human_len} keys"
     };
     let progress = progress(template, 0);
-    let (mut read, mut written) = (0, 0);
+    let mut read = 0;
+    let mut written = 0;
     while let Some(page) = pages.next().await? {
         let mut text = String::new();
         if read == 0 {

@@ -186,7 +186,8 @@ fn read(input: impl Read, text: &str) -> Result<Contents, String> {
         (None, None) if file.header.is_some() && file.count.unwrap_or(0) == 0 => Contents::default(),
         (None, None) => return Err("it has no `keys`".to_owned()),
     };
-    (contents.prefix, contents.is_partial) = (file.prefix, file.more);
+    contents.prefix = file.prefix;
+    contents.is_partial = file.more;
     Ok(contents)
 }
 

@@ -134,7 +134,8 @@ impl Session {
         report.deleted = usize::try_from(found.count).unwrap_or(0);
         for kv in found.kvs {
             let mut change = Change::default();
-            (change.action, change.key) = ("delete".to_owned(), Data(kv.key));
+            change.action = "delete".to_owned();
+            change.key = Data(kv.key);
             report.changes.push(change);
         }
         self.show_total(&report.into(), true)?;

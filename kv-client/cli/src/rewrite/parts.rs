@@ -38,7 +38,8 @@ pub(super) async fn preview(client: &Client, job: &Job) -> Result<Total, Failure
         PREVIEW_BYTES
     };
     let progress = progress("{spinner} comparing: {human_pos} keys differ", 0);
-    let (mut total, mut next) = (Total::default(), Some(Bytes::new()));
+    let mut total = Total::default();
+    let mut next = Some(Bytes::new());
     while let Some(from) = next {
         // A preview leaves no mark, so any revision will do.
         let part = job.part(1, &from, bytes)?;
@@ -89,12 +90,14 @@ pub(super) async fn write(
         preview.report.changed(),
     );
     let mut interrupts = Interrupts::listen()?;
-    let (mut total, mut next) = (Total::default(), Some(Bytes::new()));
+    let mut total = Total::default();
+    let mut next = Some(Bytes::new());
     while let Some(from) = next {
         let part = job
             .part(began, &from, PART_BYTES)
             .map_err(|failure| stopped(failure, &total, false))?;
-        let (request, sent) = (part.request.with("keys", "0"), Instant::now());
+        let request = part.request.with("keys", "0");
+        let sent = Instant::now();
         let report = send(
             client,
             &request,
@@ -153,7 +156,9 @@ async fn patiently(
     progress: &ProgressBar,
     call: impl AsyncFn() -> Result<Report, Error>,
 ) -> Result<(Report, bool), (Error, bool)> {
-    let (deadline, mut was_unknown, mut has_warned) = (Instant::now() + OUTAGE_MAX, false, false);
+    let deadline = Instant::now() + OUTAGE_MAX;
+    let mut was_unknown = false;
+    let mut has_warned = false;
     loop {
         let error = match call().await {
             Ok(report) => return Ok((report, was_unknown)),

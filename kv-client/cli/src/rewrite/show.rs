@@ -48,7 +48,8 @@ impl From<Report> for Total {
 
 impl Total {
     pub(super) fn add(&mut self, mut part: Report) {
-        let (all, revision) = (&mut self.report, part.revision);
+        let all = &mut self.report;
+        let revision = part.revision;
         if part.applied {
             let written = self.revisions.get_or_insert(Revisions {
                 first: revision,
@@ -58,7 +59,8 @@ impl Total {
             (written.last, written.count) = (revision, written.count + 1);
         }
         if part.applied || all.revision == 0 {
-            (all.revision, all.applied) = (revision, part.applied);
+            all.revision = revision;
+            all.applied = part.applied;
         }
         all.created += part.created;
         all.updated += part.updated;

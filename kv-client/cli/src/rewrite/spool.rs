@@ -106,7 +106,8 @@ impl Spool {
 
     /// About `bytes_max` of the keys from `from` on, and where the others begin.
     pub(super) fn dump(&self, from: &[u8], bytes_max: usize) -> Result<(Dump, Option<Bytes>), Failure> {
-        let (mut dump, mut bytes) = (Dump::default(), 0);
+        let mut dump = Dump::default();
+        let mut bytes = 0;
         for (key, place) in self
             .places
             .range::<[u8], _>((Bound::Included(from), Bound::Unbounded))
@@ -119,7 +120,8 @@ impl Spool {
             let key = Data(Bytes::copy_from_slice(key));
             if place.lease != 0 {
                 let mut leased = Leased::default();
-                (leased.key, leased.lease) = (key.clone(), place.lease);
+                leased.key = key.clone();
+                leased.lease = place.lease;
                 dump.leases.push(leased);
             }
             let unreadable = |error| {
@@ -159,7 +161,8 @@ mod tests {
             assert!(spool.insert(&[b'k', number], &value(number), 0).unwrap());
         }
         assert!(spool.file.is_some() && spool.buffer.len() <= BUFFER_BYTES);
-        let (mut next, mut seen) = (Some(Bytes::new()), 0);
+        let mut next = Some(Bytes::new());
+        let mut seen = 0;
         while let Some(from) = next {
             let (dump, end) = spool.dump(&from, 1 << 20).unwrap();
             assert!((1..=3).contains(&dump.keys.len()));

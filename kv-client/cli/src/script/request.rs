@@ -93,7 +93,8 @@ impl Requests {
         let mut view = RangeView::default();
         let request = match parsed.map_err(|error| LineError::Argument(message(&error)))? {
             RequestLine::Get { args, revisions, .. } => {
-                (view.keys_only, view.count_only) = (args.keys_only, args.count_only);
+                view.keys_only = args.keys_only;
+                view.count_only = args.count_only;
                 Request::RequestRange(revisions.filter(args.request()).map_err(LineError::Argument)?)
             }
             RequestLine::Put(args) => {
@@ -129,7 +130,8 @@ impl Requests {
             };
             Some((format!("--{name}").into_bytes(), is_set))
         };
-        let (mut plain, mut has_flags) = (Vec::new(), true);
+        let mut plain = Vec::new();
+        let mut has_flags = true;
         for word in words {
             has_flags &= word != b"--";
             match switch(&word).filter(|_| has_flags) {

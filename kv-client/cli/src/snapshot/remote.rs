@@ -40,7 +40,8 @@ pub(super) async fn open(file: &Path, read: &ReadFlags, dir: &Path) -> Result<Pl
             let Some(bytes) = archive.size_of("").await? else {
                 return Ok(Place::Archive(archive));
             };
-            let (copy, steps) = (scratch_file(dir).map_err(ArchiveError::from)?, Steps::new());
+            let copy = scratch_file(dir).map_err(ArchiveError::from)?;
+            let steps = Steps::new();
             archive
                 .download("", bytes, &copy, &|done| steps.show("downloading", done, bytes))
                 .await?;
@@ -69,8 +70,10 @@ fn rewound(mut file: File) -> Result<File, ArchiveError> {
 
 /// Uploads a file as the object at a URL.
 pub(super) async fn upload(file: File, to: &Archive) -> Result<(), ArchiveError> {
-    let (total, steps) = (file.metadata()?.len(), Steps::new());
-    let (mut file, mut done) = (rewound(file)?, 0);
+    let total = file.metadata()?.len();
+    let steps = Steps::new();
+    let mut file = rewound(file)?;
+    let mut done = 0;
     let pieces = std::iter::from_fn(|| {
         let mut piece = Vec::new();
         let read = file.by_ref().take(PIECE_BYTES).read_to_end(&mut piece);

@@ -60,10 +60,8 @@ async fn save(
 
 /// Uploads a backup once it has been checked, in the directory for temporary files.
 async fn save_at(client: &Client, endpoint: &str, url: &str) -> Result<Checked, Failure> {
-    let (object, dir) = (
-        crate::archive::ReadFlags::default().open(url)?,
-        std::env::temp_dir(),
-    );
+    let object = crate::archive::ReadFlags::default().open(url)?;
+    let dir = std::env::temp_dir();
     // Credentials for backups need not allow a list, so an error does not stop the backup.
     if object
         .timelines()
@@ -147,7 +145,8 @@ mod tests {
     #[test]
     fn only_files_are_replaced() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, link) = (dir.path().join("backup"), dir.path().join("link"));
+        let file = dir.path().join("backup");
+        let link = dir.path().join("link");
         assert_eq!(regular_file(&file).ok(), Some(file.clone()));
         fs::write(&file, "").unwrap();
         std::os::unix::fs::symlink(&file, &link).unwrap();

@@ -146,7 +146,8 @@ fn fitting_columns(width: u16) -> Vec<(&'static str, u16)> {
 }
 
 fn row(member: &Member, columns: usize) -> Row<'_> {
-    let (node, load) = (current(member), member.load.as_ref());
+    let node = current(member);
+    let load = member.load.as_ref();
     let or_nothing = |text: Option<String>| text.unwrap_or_default();
     let cells = [
         name(member).to_owned(),
@@ -270,7 +271,8 @@ pub(super) fn rendered((width, height): (u16, u16), draw: impl FnOnce(&mut Frame
     terminal.draw(draw).expect("a buffer never fails");
     let buffer = terminal.backend().buffer();
     let line = |cells: &[ratatui::buffer::Cell]| {
-        let (mut text, mut column) = (String::new(), 0);
+        let mut text = String::new();
+        let mut column = 0;
         while let Some(cell) = cells.get(column) {
             text.push_str(cell.symbol());
             // A wide character covers the next cell.

@@ -23,7 +23,8 @@ pub(super) fn draw(frame: &mut Frame<'_>, usage: Option<&Result<Usage, String>>,
         None => return frame.render_widget("Top clients: counting …".dim(), area),
     };
     let sizes = usage.largest.iter().map(|size| {
-        let (bytes, prefix) = (binary_size(size.bytes), plain(&size.prefix));
+        let bytes = binary_size(size.bytes);
+        let prefix = plain(&size.prefix);
         Line::from(format!("{bytes:>8} {:>8}  {prefix}", size.keys))
     });
     let lists = [

@@ -45,7 +45,8 @@ impl Session {
     pub(super) async fn watch_what_is_read(&self) -> Outcome {
         let mut lines = pin!(stdin_lines().fuse());
         let mut parser = parser();
-        let (mut running, mut running_bytes) = (FuturesUnordered::new(), 0);
+        let mut running = FuturesUnordered::new();
+        let mut running_bytes = 0;
         let progress = watch::Sender::new(());
         let mut exit = Exit::Ok;
         while !lines.is_done() || !running.is_empty() {

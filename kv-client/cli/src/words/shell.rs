@@ -22,7 +22,8 @@ fn is_space(c: char) -> bool {
 
 /// Splits a line. A word that begins with `#` starts a comment.
 pub(crate) fn split(line: &str) -> Result<Vec<Word>, WordError> {
-    let (mut words, mut json_words) = (Vec::new(), 0);
+    let mut words = Vec::new();
+    let mut json_words = 0;
     let mut rest = line.trim_start_matches(is_space);
     while !rest.is_empty() {
         if words.len() == WORDS_MAX {
@@ -60,7 +61,8 @@ fn json(text: &str) -> Option<&str> {
 
 /// The length of the first word, and whether it is doubtful.
 fn measure(text: &str) -> Result<(usize, bool), WordError> {
-    let (mut is_doubtful, mut previous) = (false, ' ');
+    let mut is_doubtful = false;
+    let mut previous = ' ';
     let mut chars = text.char_indices();
     while let Some((at, c)) = chars.next() {
         match c {

@@ -228,7 +228,8 @@ async fn a_port_that_is_no_stores_is_named() {
         }
     }
     // If another endpoint is a store, it is used.
-    let (store, page) = (Scripted::start([]).await, web_server(404).await);
+    let store = Scripted::start([]).await;
+    let page = web_server(404).await;
     let both = format!("{page},{}", store.endpoint());
     assert_eq!(exit_code(&both, &["put", "k", "v"], "").await, 0);
     assert_eq!(store.calls(), 1);

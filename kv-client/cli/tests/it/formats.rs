@@ -376,7 +376,8 @@ async fn beginning(mut command: Command, lines: [&str; 2], is_enough: fn(&[u8]) 
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    let (mut stdin, mut stdout) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
+    let mut stdin = child.stdin.take().unwrap();
+    let mut stdout = child.stdout.take().unwrap();
     stdin.write_all(lines[0].as_bytes()).await.unwrap();
     let mut printed = until(&mut stdout, is_enough).await;
     if !lines[1].is_empty() {

@@ -157,7 +157,8 @@ async fn a_token_is_fetched_and_fetched_again() {
         };
         Client::new(config).unwrap()
     };
-    let (root, reader) = (with("root", "r"), with("reader", "s"));
+    let root = with("root", "r");
+    let reader = with("reader", "s");
     // Both connect before authentication is enabled, and need a token afterwards.
     root.put(put("k", "v")).await.unwrap();
     open.auth_enable().await.unwrap();

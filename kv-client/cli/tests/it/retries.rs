@@ -177,7 +177,8 @@ async fn an_earlier_refusal_does_not_hide_an_unknown_outcome() {
 /// The clock is simulated, because a connection is refused immediately.
 #[tokio::test(start_paused = true)]
 async fn where_nothing_listens_the_error_comes_after_the_dial_timeout() {
-    let ((_one, first), (_two, second)) = (refusing(), refusing());
+    let (_one, first) = refusing();
+    let (_two, second) = refusing();
     let client = client([first.clone(), second.clone()]);
     for is_write in [true, false] {
         let started = Instant::now();
@@ -254,10 +255,8 @@ async fn a_read_is_tried_elsewhere_while_a_server_hangs() {
 
 #[tokio::test(start_paused = true)]
 async fn an_unanswered_read_times_out() {
-    let (first, second) = (
-        Scripted::start([Step::Hang]).await,
-        Scripted::start([Step::Hang]).await,
-    );
+    let first = Scripted::start([Step::Hang]).await;
+    let second = Scripted::start([Step::Hang]).await;
     let result = get(&client_in_memory([&first, &second])).await;
     assert!(matches!(result, Err(Error::Timeout { .. })), "{result:?}");
     assert_eq!(

@@ -111,7 +111,8 @@ impl Relay {
     pub(crate) async fn serve(self: &Arc<Self>, services: Router) -> SocketAddr {
         let behind = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let front = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, inner) = (front.local_addr().unwrap(), behind.local_addr().unwrap());
+        let address = front.local_addr().unwrap();
+        let inner = behind.local_addr().unwrap();
         tokio::spawn(services.serve_with_incoming(TcpIncoming::from(behind)));
         tokio::spawn(self.clone().run(front, inner));
         address

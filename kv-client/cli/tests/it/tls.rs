@@ -84,7 +84,8 @@ impl World {
 async fn relay(listener: TcpListener, tls: ServerTls, inside: String) {
     loop {
         let (stream, _) = listener.accept().await.unwrap();
-        let (tls, inside) = (tls.clone(), inside.clone());
+        let tls = tls.clone();
+        let inside = inside.clone();
         tokio::spawn(async move {
             let Ok((mut outside, _)) = tls.accept(stream).await else {
                 return;

@@ -230,7 +230,8 @@ fn from(start_revision: i64) -> WatchCreateRequest {
 /// Watches until `count` events have arrived.
 async fn collect(client: &Client, count: usize) -> (Vec<Event>, usize) {
     let mut watch = client.watch(from(2)).await.unwrap();
-    let (mut got, mut resumed) = (Vec::new(), 0);
+    let mut got = Vec::new();
+    let mut resumed = 0;
     while got.len() < count {
         match watch.next().await.unwrap().unwrap() {
             WatchItem::Events { events, .. } => {

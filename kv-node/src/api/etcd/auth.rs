@@ -32,7 +32,8 @@ impl AuthService {
     ) -> Result<Option<pb::ResponseHeader>, ApiError> {
         let what = command.to_string();
         // Before the change, because it may affect the caller itself.
-        let (by, from) = (session.user().await, session.source());
+        let by = session.user().await;
+        let from = session.source();
         let changed = session.propose(Command::Auth(command)).await;
         match &changed {
             Ok(_) => tracing::info!(%by, %from, "{what}"),
@@ -73,7 +74,8 @@ impl AuthService {
             error => error,
         })?;
         let pb::AuthenticateRequest { name, password } = request;
-        let (store, authenticator) = (self.0.node().store(), self.0.node().authenticator());
+        let store = self.0.node().store();
+        let authenticator = self.0.node().authenticator();
         let outdated = authenticator.outdated_hash(store, &name, &password);
         let login = authenticator.login(store, from, name.clone(), password.clone());
         let token = login.await.map_err(ApiError::from).inspect_err(|refused| {

@@ -67,7 +67,8 @@ async fn next(
     let is_last = left.is_fetched();
     if is_last {
         response.header = Some(api.header(left.header_revision()));
-        (response.more, response.count) = (left.more(), left.count());
+        response.more = left.more();
+        response.count = left.count();
     }
     let piece = pb::RangeStreamResponse {
         range_response: Some(response),

@@ -47,7 +47,8 @@ fn one(method: &MethodDescriptor, text: &[u8]) {
 /// The messages must not depend on how the body is split when it arrives.
 fn stream(method: &MethodDescriptor, body: &[u8]) {
     let split = |at_once: usize| {
-        let (mut splitter, mut texts) = (Splitter::default(), Vec::new());
+        let mut splitter = Splitter::default();
+        let mut texts = Vec::new();
         for bytes in body.chunks(at_once) {
             splitter.push(bytes);
             texts.extend(std::iter::from_fn(|| splitter.next()));

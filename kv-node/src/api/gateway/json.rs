@@ -336,7 +336,8 @@ mod tests {
 
     /// Splits a stream that arrives `at_once` bytes at a time. Returns the pieces and the rest.
     fn split(stream: &str, at_once: usize) -> (Vec<Vec<u8>>, Option<Vec<u8>>) {
-        let (mut splitter, mut pieces) = (Splitter::default(), Vec::new());
+        let mut splitter = Splitter::default();
+        let mut pieces = Vec::new();
         for bytes in stream.as_bytes().chunks(at_once) {
             splitter.push(bytes);
             while let Some(piece) = splitter.next() {

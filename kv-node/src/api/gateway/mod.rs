@@ -119,7 +119,8 @@ impl Gateway {
         method: &MethodDescriptor,
         request: Request<Body>,
     ) -> Result<Response, Status> {
-        let (caller, body) = (caller(&request), request.into_body());
+        let caller = caller(&request);
+        let body = request.into_body();
         let requests = if method.is_client_streaming() {
             let limits = Limits {
                 json_bytes: self.json_bytes_max,

@@ -348,7 +348,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn nobody_overtakes_a_request_that_waits() {
         let admission = admission();
-        let (first, _second) = (admitted(&admission, LIST), admitted(&admission, LIST / 2));
+        let first = admitted(&admission, LIST);
+        let _second = admitted(&admission, LIST / 2);
         let large = waiting(&admission, claim(1, 1), LIST);
         // This one would fit.
         let smaller = waiting(&admission, claim(2, 1), LIST / 2);

@@ -64,7 +64,8 @@ fn request(input: &[u8]) -> Option<(Method, Uri, HeaderMap, &[u8])> {
     let uri = Uri::try_from(&first[space + 1..]).ok()?;
     let mut headers = HeaderMap::new();
     while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
-        let (line, after) = (&rest[..end], &rest[end + 1..]);
+        let line = &rest[..end];
+        let after = &rest[end + 1..];
         rest = after;
         let Some(colon) = line.iter().position(|byte| *byte == b':') else {
             break;

@@ -85,7 +85,8 @@ async fn moment(session: &Session, head: &Parts) -> Result<Response, Problem> {
     let query = Query::parse(&head.uri, &["at"])?;
     session.wait_until_readable(Consistency::Linearizable).await?;
     session.allow_as("revision", Asked::User).await?;
-    let (query, store) = (query.with_revision(session).await?, session.node().store());
+    let query = query.with_revision(session).await?;
+    let store = session.node().store();
     let mut moment = Moment::default();
     moment.revision = query.rev.unwrap_or_else(|| store.revision());
     if moment.revision > store.revision() {

@@ -44,7 +44,8 @@ pub(super) async fn get(
     if from.revision == 0 {
         from.revision = current;
     }
-    let (mut items, mut prefixes) = (Vec::new(), Vec::new());
+    let mut items = Vec::new();
+    let mut prefixes = Vec::new();
     for entry in &level.entries {
         match entry {
             LevelEntry::Key(key) => items.push(Name::new(key)),

@@ -179,7 +179,8 @@ async fn undo_next_part(
         &options,
     )
     .await?;
-    (report.next, report.leaves_other_parts) = (next.map(|next| Data(next.to_string().into())), false);
+    report.next = next.map(|next| Data(next.to_string().into()));
+    report.leaves_other_parts = false;
     Ok(report)
 }
 
@@ -220,7 +221,8 @@ async fn import(session: &Session, uri: &Uri, body: Body) -> Result<Report, Prob
     };
     // A permission may have been granted through another node.
     session.wait_until_readable(Consistency::Linearizable).await?;
-    let (caller, node) = (session.caller().await?, session.node());
+    let caller = session.caller().await?;
+    let node = session.node();
     let parse = move || {
         import.of(upload::parse(
             node.store(),

@@ -234,7 +234,8 @@ fn key_not_found(revision: i64) -> Problem {
 }
 
 fn precondition_failed(revision: i64, current: Option<&KeyValue>) -> Problem {
-    let (name, status) = ("precondition_failed", StatusCode::PRECONDITION_FAILED);
+    let name = "precondition_failed";
+    let status = StatusCode::PRECONDITION_FAILED;
     let problem = match current {
         None => Problem::new(status, name, "there is no such key"),
         Some(kv) => {

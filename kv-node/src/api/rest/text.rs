@@ -11,7 +11,8 @@ pub(super) fn percent_decode(text: &str) -> Option<Vec<u8>> {
     let mut bytes = text.as_bytes().iter();
     while let Some(&byte) = bytes.next() {
         if byte == b'%' {
-            let (high, low) = (digit(bytes.next())?, digit(bytes.next())?);
+            let high = digit(bytes.next())?;
+            let low = digit(bytes.next())?;
             decoded.push(u8::try_from(high * 16 + low).ok()?);
         } else {
             decoded.push(byte);

@@ -233,7 +233,8 @@ impl Watch {
 
     /// Encodes events one at a time, because a revision can have very many.
     fn messages(&self, events: Vec<Arc<Event>>) -> Messages {
-        let (from, with_prev) = (self.from, self.with_prev);
+        let from = self.from;
+        let with_prev = self.with_prev;
         let mut events = events
             .into_iter()
             .filter(move |event| event.at >= from)

@@ -143,7 +143,8 @@ impl Draft {
             false => (CompareResult::Less, CompareTarget::Mod(self.revision + 1)),
         };
         let key = std::mem::replace(&mut rest.start, end.clone());
-        (rest.is_leased, rest.last) = (false, None);
+        rest.is_leased = false;
+        rest.last = None;
         let range_end = match KeyRange::new(&key, &end) {
             KeyRange::Nothing => return Ok(()),
             // A permission for one key covers no range.

@@ -38,7 +38,8 @@ pub(in crate::api) fn split(stored: &str) -> (&str, Option<Mark>) {
     let mut fields = fields.map(|field| field.split_once('=').unwrap_or((field, "")));
     let mark = fields.next().map(|(action, revision)| {
         let mut mark = Mark::default();
-        (mark.action, mark.revision) = (action.to_owned(), revision.parse().ok());
+        mark.action = action.to_owned();
+        mark.revision = revision.parse().ok();
         mark.part_of = fields
             .find(|(name, _)| *name == PART_OF)
             .and_then(|(_, revision)| revision.parse().ok());
@@ -76,7 +77,9 @@ fn find_parts(store: &Store, revision: i64, from: i64) -> Result<(i64, Option<i6
         return Ok((revision, None));
     };
     let first = from.max(wanted.1.part_of.unwrap_or(0).saturating_add(1));
-    let (mut found, mut next, newest) = (Vec::new(), first, store.revision());
+    let mut found = Vec::new();
+    let mut next = first;
+    let newest = store.revision();
     while found.len() < 2 && next <= newest {
         let authors = store.authors(next..=newest, AUTHORS_PER_READ)?;
         next = authors.last().map_or(newest, |last| last.revision) + 1;

@@ -40,14 +40,17 @@ const ATTEMPTS_MAX: usize = 10;
 
 /// Runs a rewrite with the permissions of the caller.
 pub(super) async fn run(session: &Session, rewrite: &Rewrite, options: &Options) -> Result<Report, Problem> {
-    let (subject, mark) = (rewrite.subject(), mark::suffix(rewrite, options));
+    let subject = rewrite.subject();
+    let mark = mark::suffix(rewrite, options);
     let purpose = Purpose {
         action: rewrite.action(),
         detail: &subject,
         mark: &mark,
     };
     let refused = |error| log_refusal(session, purpose, Problem::from(error));
-    let (deadline, mut began, mut busy) = (session.deadline(), None, None);
+    let deadline = session.deadline();
+    let mut began = None;
+    let mut busy = None;
     for _ in 0..ATTEMPTS_MAX {
         let planned = prepare(session, rewrite, options, began).await.map_err(refused)?;
         let Planned {
@@ -87,7 +90,8 @@ pub(super) async fn run(session: &Session, rewrite: &Rewrite, options: &Options)
 /// Tells the audit log of a rewrite that has proposed nothing.
 fn log_refusal(session: &Session, purpose: Purpose<'_>, problem: Problem) -> Problem {
     session.account().log(purpose.action, None, |line| {
-        (line.outcome, line.error) = ("refused", Some(problem.name()));
+        line.outcome = "refused";
+        line.error = Some(problem.name());
         line.detail = Some(purpose.detail.to_owned());
     });
     problem
@@ -104,7 +108,8 @@ async fn prepare(
     if !session.node().may_use(Feature::Rewrites) {
         return Err(RewriteError::NotUpgraded);
     }
-    let (caller, store) = (session.caller().await?, session.node().store());
+    let caller = session.caller().await?;
+    let store = session.node().store();
     let plan = || {
         let planned = plan::plan(store, &caller, rewrite, options, began)?;
         // Applying checks this again. A preview should not promise what the caller may not do.

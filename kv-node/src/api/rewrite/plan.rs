@@ -102,7 +102,8 @@ impl Planner<'_> {
         {
             return Err(Error::FutureRevision.into());
         }
-        let (candidates, oldest) = (&selection.candidates, selecting.oldest_needed(self.rewrite));
+        let candidates = &selection.candidates;
+        let oldest = selecting.oldest_needed(self.rewrite);
         let mut earlier = self.values(candidates.iter().map(|one| to_read(one).0), oldest)?;
         let mut current = self.values(candidates.iter().map(|one| to_read(one).1), selecting.now)?;
         for candidate in candidates {
@@ -254,7 +255,8 @@ impl Planner<'_> {
         if !is_since_undone && !is_unseen {
             return Ok(());
         }
-        let (key, at) = (candidate.key.clone(), candidate.last_write);
+        let key = candidate.key.clone();
+        let at = candidate.last_write;
         Err(match (self.rewrite, mark::of(self.store, at)?) {
             (Rewrite::Undo { revision, .. }, Some(mark))
                 if is_reached && mark.action == "undo" && mark.revision == Some(*revision) =>

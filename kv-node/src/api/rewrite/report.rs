@@ -87,7 +87,8 @@ impl Reporter {
             let before = listed.before.map(|at| store.put_at(at)).transpose()?.flatten();
             let mut change = Change::default();
             change.action = listed.action.name().to_owned();
-            (change.key, change.later) = (excerpt(&listed.key, REPORTED_BYTES_MAX), listed.later);
+            change.key = excerpt(&listed.key, REPORTED_BYTES_MAX);
+            change.later = listed.later;
             change.cut = listed.key.len() > REPORTED_BYTES_MAX;
             let values = [before.as_ref().map(|kv| &kv.value[..]), listed.after.as_deref()];
             // A new or deleted value differs in every line, and its beginning says enough.

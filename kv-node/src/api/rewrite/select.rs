@@ -155,7 +155,8 @@ impl Selecting<'_> {
         let (start, end) = self.readable_range(keys)?;
         self.check_revision(to)?;
         let selected = |key: &[u8], trail: Trail<'_>| {
-            let (earlier, now) = (trail.at(to), trail.at(self.now));
+            let earlier = trail.at(to);
+            let now = trail.at(self.now);
             // One revision for all keys also depends on those that stay. A part does not.
             let matters = earlier != now || (now.is_some() && self.part.is_none());
             (matters && keys.contains(key)).then(|| self.candidate(key, trail, Source::Earlier(earlier)))

@@ -138,7 +138,8 @@ struct Check<'a> {
 
 impl Check<'_> {
     fn admit(&mut self, rewrite::Entry { key, value }: &rewrite::Entry) -> Result<(), Problem> {
-        let (key, value) = (&key.0, &value.0);
+        let key = &key.0;
+        let value = &value.0;
         let is_new = self.store.with_state(|state| {
             state.authorize(self.caller, Request::Read(KeyRange::One(key)))?;
             Ok::<_, ApiError>(state.created(key).is_none())

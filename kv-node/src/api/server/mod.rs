@@ -266,7 +266,8 @@ pub async fn serve<S>(
         drain_timeout,
     };
     let connect = move |sender: Sender| {
-        let (service, memory) = (service.clone(), memory.clone());
+        let service = service.clone();
+        let memory = memory.clone();
         let client = client_of(sender.address.ip());
         move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(ConnectionInfo {
@@ -276,8 +277,10 @@ pub async fn serve<S>(
             if let Some(certificate) = &sender.certificate {
                 request.extensions_mut().insert(certificate.clone());
             }
-            let (mut service, memory) = (service.clone(), memory.clone());
-            let (is_grpc, version) = (is_grpc(request.headers()), request.version());
+            let mut service = service.clone();
+            let memory = memory.clone();
+            let is_grpc = is_grpc(request.headers());
+            let version = request.version();
             let traffic = if is_grpc { traffic(request.headers()) } else { None };
             let traced = Traced::start(&request, is_grpc, &sender);
             async move {

@@ -206,7 +206,8 @@ mod tests {
         match next_step(&own, &seen, expect) {
             NextAction::Join { cluster_id } => {
                 let own = nodes.get_mut(&id).unwrap();
-                (own.cluster_id, own.ballot) = (Some(cluster_id), None);
+                own.cluster_id = Some(cluster_id);
+                own.ballot = None;
             }
             NextAction::Write(founders) => {
                 *next_cluster += 1;

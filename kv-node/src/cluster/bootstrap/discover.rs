@@ -17,7 +17,8 @@ const ADDRESSES_MAX: usize = 256;
 /// certificates are checked against the name and not the address. The second list contains the names that do not
 /// resolve: their nodes may not have started yet.
 pub(crate) async fn resolve(names: &[String]) -> (Vec<String>, Vec<String>) {
-    let (mut urls, mut unknown) = (Vec::new(), Vec::new());
+    let mut urls = Vec::new();
+    let mut unknown = Vec::new();
     for name in names {
         match peer_urls(name).await {
             Ok(found) => urls.extend(found),

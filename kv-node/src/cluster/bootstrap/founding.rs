@@ -221,7 +221,8 @@ fn refuse_other_backup(
 /// return with the same ID, even if it was removed. A list that was changed since describes another cluster, but the
 /// ID of this node may still be the same.
 fn refuse_reused_id(answers: &Answers, ids: &StaticIds) -> Result<(), BootstrapError> {
-    let (name, node_id) = (&ids.members[&ids.node_id].name, ids.node_id);
+    let name = &ids.members[&ids.node_id].name;
+    let node_id = ids.node_id;
     answers.values().try_for_each(|(_, hello)| {
         let member = hello.members.get(&node_id);
         match hello.seen.cluster_id == Some(ids.cluster_id) || member.is_some() {
@@ -301,7 +302,8 @@ pub(crate) async fn found_or_join(
                 // Unless this node has agreed to another ballot in the meantime.
                 if local.identity().ballot == own.ballot {
                     local.update(|identity| {
-                        (identity.cluster_id, identity.ballot) = (Some(cluster_id), None);
+                        identity.cluster_id = Some(cluster_id);
+                        identity.ballot = None;
                         identity.members = members;
                         if let Some(reserved_id) = reserved_id {
                             unstarted::take(identity, reserved_id);

@@ -313,7 +313,8 @@ mod tests {
             ("n3", "http://c:2380"),
         ]);
         let of = |name: &str, url: &str| static_ids(&members, "token", name, &[url.to_string()]).unwrap();
-        let (one, two) = (of("n1", "http://a:2380"), of("n2", "http://b:2380"));
+        let one = of("n1", "http://a:2380");
+        let two = of("n2", "http://b:2380");
         assert_eq!((one.cluster_id, &one.members), (two.cluster_id, &two.members));
         assert_ne!(one.node_id, two.node_id);
         assert_eq!(one.members[&one.node_id].name, "n1");

@@ -77,5 +77,6 @@ pub(super) async fn claim(
 
 /// Adopts a claimed member ID.
 pub(super) fn take(identity: &mut Identity, id: u64) {
-    (identity.claim, identity.node_id) = (identity.node_id, id);
+    identity.claim = identity.node_id;
+    identity.node_id = id;
 }

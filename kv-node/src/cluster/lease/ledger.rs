@@ -88,7 +88,8 @@ impl Ledger {
         if self.renewed_ms.len() > 2 * state.leases().len() {
             self.renewed_ms.retain(|id, _| state.lease(*id).is_some());
         }
-        let (mut next_ms, mut looked_at) = (u64::MAX, 0);
+        let mut next_ms = u64::MAX;
+        let mut looked_at = 0;
         for (replicated_ms, id) in state.lease_ends() {
             if replicated_ms > now_ms {
                 next_ms = next_ms.min(replicated_ms);
@@ -149,7 +150,8 @@ mod tests {
 
     #[test]
     fn a_lease_does_not_inherit_the_time_of_one_with_the_same_id() {
-        let (mut state, mut ledger) = (State::new(), Ledger::default());
+        let mut state = State::new();
+        let mut ledger = Ledger::default();
         apply(&mut state, &grant(7, 600, 0));
         assert_eq!(ledger.renew(&state, 7, 1000), Some(600));
         apply(&mut state, &Command::LeaseRevoke(LeaseRevoke { id: 7 }));
@@ -164,7 +166,8 @@ mod tests {
 
     #[test]
     fn a_new_term_forgets_renewals_and_reports_full_ttls_until_its_restart() {
-        let (mut state, mut ledger) = (State::new(), Ledger::default());
+        let mut state = State::new();
+        let mut ledger = Ledger::default();
         apply(&mut state, &grant(7, 10, 0));
         let first = ledger.of(1).unwrap();
         first.is_restarted = true;

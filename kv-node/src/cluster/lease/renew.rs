@@ -96,7 +96,8 @@ async fn renew(route: &Route, proposer: &Proposer, ids: &[i64]) -> Result<BTreeM
         ReadBarrierError::TimedOut => ProposeError::TimedOut,
         ReadBarrierError::Stopped => ProposeError::Stopped,
     })?;
-    let (mut ttls_s, mut rest) = (BTreeMap::new(), Vec::new());
+    let mut ttls_s = BTreeMap::new();
+    let mut rest = Vec::new();
     for (&id, ttl_s) in ids.iter().zip(told) {
         match ttl_s {
             Some(ttl_s) => ttls_s.extend([(id, ttl_s.cast_signed())]),

@@ -97,7 +97,8 @@ impl Route {
     /// # Errors
     /// See [`ReadBarrierError`].
     pub(crate) async fn time_left_ms(&self, ids: &[i64]) -> Result<Vec<Option<u64>>, ReadBarrierError> {
-        let (mut all, deadline) = (Vec::with_capacity(ids.len()), self.deadline());
+        let mut all = Vec::with_capacity(ids.len());
+        let deadline = self.deadline();
         for ids in ids.chunks(IDS_MAX) {
             let told = self.ask(Question::TimeLeft, ids, deadline).await?;
             let now_ms = self.keeper.clock.now_ms();

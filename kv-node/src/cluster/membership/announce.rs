@@ -77,7 +77,9 @@ impl Announced {
     }
 
     async fn announce(mut self) -> Refused {
-        let (mut round, mut stranger, mut is_known) = (0usize, None, false);
+        let mut round = 0usize;
+        let mut stranger = None;
+        let mut is_known = false;
         loop {
             if is_known {
                 let notified = self.membership.look_again.notified();

@@ -215,7 +215,8 @@ impl Roster {
 
     /// Whether two members are the same machine, because a node that lost its data has joined with a new ID.
     fn is_double(&self, a: u64, b: u64) -> bool {
-        let (one, other) = (&self.peers[&a].member, &self.peers[&b].member);
+        let one = &self.peers[&a].member;
+        let other = &self.peers[&b].member;
         a != b
             && one.is_started()
             && other.is_started()

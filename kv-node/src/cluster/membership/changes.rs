@@ -172,7 +172,8 @@ impl Membership {
     /// entries can take a slow learner long, and the promotion would wait for them, as would all writes behind it.
     async fn roster_to_promote(&self, id: u64, read_index: u64) -> Roster {
         let metrics = self.raft.metrics();
-        let (asked, in_flight) = (Instant::now(), IN_FLIGHT_MIN.max(self.leadership.election() / 5));
+        let asked = Instant::now();
+        let in_flight = IN_FLIGHT_MIN.max(self.leadership.election() / 5);
         loop {
             let mut roster = self.roster();
             let learner = roster.peers.get_mut(&id);

@@ -160,7 +160,8 @@ impl Membership {
     /// On the leader: admits a node, or updates its name and addresses.
     async fn admit(&self, request: MemberRequest) -> MemberAnswer {
         if !request.speaks.is_understood() {
-            let (theirs, ours) = (request.speaks, Speaks::OURS);
+            let theirs = request.speaks;
+            let ours = Speaks::OURS;
             return MemberAnswer::Refused(format!(
                 "it supports versions {theirs} of the protocol between nodes, but the leader supports {ours}: upgrade \
                  all nodes one release at a time"
@@ -350,11 +351,14 @@ impl Membership {
         let tick = self.leadership.tick();
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
-        let (health, now, within) = (self.health.lock(), self.started.elapsed(), self.answered_within());
+        let health = self.health.lock();
+        let now = self.started.elapsed();
+        let within = self.answered_within();
         let peer = |(id, member): (&u64, &Member)| {
             let answers = answers(&metrics, *id, within);
             let same_for = health.of(*id, now).filter(|(before, _)| *before == answers);
-            let (is_own, progress) = (*id == metrics.id, health.progress(*id));
+            let is_own = *id == metrics.id;
+            let progress = health.progress(*id);
             let keeps_up = matched(&metrics, *id).is_some_and(|matched| {
                 let is_recent = progress.is_none_or(|seen| seen.keeps_up(now, Some(matched), tick));
                 matched >= last || (last - matched <= limits::CAUGHT_UP_ENTRIES && is_recent)

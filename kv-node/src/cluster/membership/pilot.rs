@@ -93,7 +93,8 @@ impl Membership {
         let metrics = metrics.borrow_watched();
         let leads = self.leadership.alive(&metrics) == Some(metrics.id);
         let term = self.leadership.own_term().filter(|_| leads);
-        let (members, within) = (metrics.membership_config.membership(), self.answered_within());
+        let members = metrics.membership_config.membership();
+        let within = self.answered_within();
         let answers = members.nodes().map(|(id, _)| {
             let matched = super::matched(&metrics, *id);
             let replication = Replication {
@@ -126,7 +127,8 @@ impl Membership {
         };
         let names: Vec<String> = action.ids().into_iter().map(name_of).collect();
         let ids: Vec<String> = action.ids().iter().map(|id| format!("{id:x}")).collect();
-        let (names_text, ids_text) = (names.join(","), ids.join(","));
+        let names_text = names.join(",");
+        let ids_text = ids.join(",");
         tracing::info!(
             action = action.name(),
             members = names_text,

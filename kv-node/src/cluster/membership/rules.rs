@@ -327,7 +327,8 @@ mod tests {
     #[test]
     fn same_checks_as_etcd() {
         use Refusal::*;
-        let (voter, learner) = (add(false), add(true));
+        let voter = add(false);
+        let learner = add(true);
         let promote = |id| Change::Promote { id };
         let remove = |id| Change::Remove { id };
         let update = |id, of| Change::Update {

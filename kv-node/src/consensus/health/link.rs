@@ -113,7 +113,8 @@ impl LinkProgress {
 
     pub(crate) fn record(&mut self, began: Instant, now: Instant, probed: ProbeResult) {
         let fault_of = |probed: &ProbeResult| probed.failure.as_ref().map(|(fault, _)| *fault);
-        let (before, fault) = (fault_of(&self.latest), fault_of(&probed));
+        let before = fault_of(&self.latest);
+        let fault = fault_of(&probed);
         let was_failing = before.is_some() || self.losses & RECENT != 0;
         self.losses = self.losses << 1 | u8::from(probed.resent_percent.is_some());
         self.resent_percent = probed.resent_percent.unwrap_or(self.resent_percent);
@@ -203,7 +204,8 @@ mod tests {
             ('s', Fault::Slow),
             ('L', Fault::Lossy),
         ];
-        let (mut link, start) = (LinkProgress::default(), Instant::now());
+        let mut link = LinkProgress::default();
+        let start = Instant::now();
         let state = |(second, letter): (u64, char)| {
             let fault = faults.iter().find(|(of, _)| *of == letter);
             let probed = ProbeResult {

@@ -100,7 +100,8 @@ impl Audience {
         has_watches: impl Fn() -> bool + Send,
     ) -> impl Stream<Item = Result<Frame, Status>> + Send {
         let mut responses = Box::pin(responses);
-        let (mut told, mut next) = (Notice::Awaited, None);
+        let mut told = Notice::Awaited;
+        let mut next = None;
         stream::poll_fn(move |context| {
             if let Some(response) = next.take() {
                 return Poll::Ready(Some(response));
@@ -145,7 +146,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_leader_hears_when_clients_come_and_go() {
-        let (audience, is_watched) = (Audience::default(), AtomicBool::new(false));
+        let audience = Audience::default();
+        let is_watched = AtomicBool::new(false);
         let (sender, responses) = mpsc::unbounded();
         let respond = || sender.unbounded_send(shortest_response()).unwrap();
         let has_watches = || is_watched.load(Ordering::Relaxed);

@@ -224,10 +224,8 @@ impl Connection {
             payload: format::encode(&request).map_err(|e| network_error(&e))?,
         };
         // It refers to the last entry that the follower has confirmed, also with a snapshot.
-        let (term, index) = (
-            request.vote.leader_id.term,
-            request.prev_log_id.map(|id| id.index),
-        );
+        let term = request.vote.leader_id.term;
+        let index = request.prev_log_id.map(|id| id.index);
         if index.is_some() {
             self.network.promises().note(self.target, Promise { term, index });
         }
@@ -276,7 +274,8 @@ impl NetStreamAppend<TypeConfig> for Connection {
             };
             let mut client = self.client()?;
             planted!("unanswered-append-counts" => return Ok(counted(client, first, input)));
-            let (promises, target) = (self.network.promises().clone(), self.target);
+            let promises = self.network.promises().clone();
+            let target = self.target;
             let term = first.vote.leader_id.term;
             let summary = self.summary_as_leader(term)?;
             let flow = Flow::default();
@@ -339,7 +338,8 @@ fn unless_stuck(
         loop {
             match tokio::time::timeout(ANSWER_PERIOD, answers.next()).await {
                 Ok(answer) => {
-                    let (answer, unwanted) = (answer?, log.borrow().unwanted);
+                    let answer = answer?;
+                    let unwanted = log.borrow().unwanted;
                     if matches!(&answer, Ok(Ok(confirmed)) if confirmed.map_or(0, |id| id.index) < unwanted) {
                         let behind = Status::unavailable("the peer is too far behind, and needs a snapshot");
                         return Some((Err(rpc_error(&behind)), None));

@@ -93,7 +93,8 @@ impl Flow {
         mut requests: impl Stream<Item = Request> + Send + Unpin,
         log: watch::Receiver<Extent>,
     ) -> impl Stream<Item = Request> + Send {
-        let (mut log, mut extent) = (WatchStream::new(log), Extent::default());
+        let mut log = WatchStream::new(log);
+        let mut extent = Extent::default();
         let mut due = Box::pin(sleep(HOLD_MAX));
         stream::poll_fn(move |context| {
             let mut sent = self.0.lock();

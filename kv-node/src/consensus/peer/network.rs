@@ -304,7 +304,8 @@ impl Network {
                 .get(id)
                 .is_some_and(|member| member.addresses() == found.listed)
         });
-        (known.members, known.voters) = (members, voters);
+        known.members = members;
+        known.voters = voters;
     }
 
     /// Looks up the names of the other members now and then. Followers need each other's addresses only once the leader is gone, and the

@@ -27,7 +27,8 @@ pub(super) fn held_back<E: Send>(
 ) -> impl Stream<Item = Result<AppendResult<TypeConfig>, E>> + Send {
     let mut responses = Box::pin(responses.fuse());
     let mut due = Box::pin(sleep(HOLD_MAX));
-    let (mut waiting, mut last) = (VecDeque::new(), None);
+    let mut waiting = VecDeque::new();
+    let mut last = None;
     // Whether a packet is being filled, which ends when nothing more is ready.
     let mut is_sending = false;
     stream::poll_fn(move |context| {
@@ -95,7 +96,8 @@ mod tests {
             (vec![conflict], 2),
             (vec![Err(())], 1),
         ];
-        let (mut given, mut sent) = (Vec::new(), Vec::new());
+        let mut given = Vec::new();
+        let mut sent = Vec::new();
         for (ready, count) in steps {
             for response in ready {
                 given.push(response.clone());

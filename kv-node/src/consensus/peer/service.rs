@@ -352,13 +352,15 @@ impl Peer for PeerService {
         responds.await.map_err(stopped)?;
         let over = self.replace_append(member_of(request.metadata().as_ref()));
         let takes_notices = audience::is_invited(&request);
-        let (leader, space) = (Sender::new(self, request.into_inner(), log), self.space.clone());
+        let leader = Sender::new(self, request.into_inner(), log);
+        let space = self.space.clone();
         // A broken stream or frame ends the input. Earlier requests are still answered, and then the leader
         // receives the error.
         let why = Arc::new(OnceLock::new());
         let broken = why.clone();
         let requests = futures::stream::unfold(leader, move |mut leader| {
-            let (space, broken) = (space.clone(), broken.clone());
+            let space = space.clone();
+            let broken = broken.clone();
             async move {
                 // Not reading slows the leader down until the disk has caught up.
                 space.log_has_caught_up().await;
@@ -384,7 +386,8 @@ impl Peer for PeerService {
         if !takes_notices {
             return Ok(Response::new(Box::pin(answers)));
         }
-        let (audience, hub) = (self.read_index.audience().clone(), self.hub.clone());
+        let audience = self.read_index.audience().clone();
+        let hub = self.hub.clone();
         let frames = audience.among(answers, move || hub.has_watches());
         Ok(Response::new(Box::pin(frames)))
     }
@@ -436,7 +439,9 @@ impl Peer for PeerService {
 
     async fn install_snapshot(&self, request: Request<Streaming<Frame>>) -> Result<Response<Frame>, Status> {
         let arrival = self.arrivals.enter()?;
-        let (raft, store, stop) = (self.raft.clone(), self.store.clone(), self.stop.clone());
+        let raft = self.raft.clone();
+        let store = self.store.clone();
+        let stop = self.stop.clone();
         let history = self.peer_logs.history().clone();
         // If the connection breaks, the call is cancelled, but this task continues and keeps the received part.
         let received = tokio::spawn(async move {

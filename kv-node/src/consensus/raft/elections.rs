@@ -140,7 +140,8 @@ impl ElectionTimer {
         }
         if self.known != (view.term, view.signs.count) {
             self.known = (view.term, view.signs.count);
-            (self.quiet, self.gave_up) = (Duration::ZERO, false);
+            self.quiet = Duration::ZERO;
+            self.gave_up = false;
         }
         if view.may_campaign && self.quiet >= self.timeout(view) + self.delay(view) {
             self.campaigns += 1;
@@ -521,12 +522,14 @@ mod tests {
     #[test]
     fn failed_campaigns_are_repeated_after_growing_pauses() {
         let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
-        let (mut campaigns, mut view) = (Vec::new(), follower());
+        let mut campaigns = Vec::new();
+        let mut view = follower();
         for tick in 0..400 {
             if timer.decide(TICK * tick, &view, 0.0) == ElectionAction::Campaign {
                 campaigns.push((TICK * tick).as_millis());
                 // It became a candidate.
-                (view.term, view.is_led) = (view.term + 1, false);
+                view.term = view.term + 1;
+                view.is_led = false;
             }
         }
         let apart: Vec<_> = campaigns.windows(2).map(|two| two[1] - two[0]).collect();

@@ -115,7 +115,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_commit_of_a_later_term_commits_nothing_of_an_earlier_one() {
         let leader = Vote::new_committed(1, 1);
-        let (own, later) = (LogId::new_term_index(1, 2), LogId::new_term_index(3, 13));
+        let own = LogId::new_term_index(1, 2);
+        let later = LogId::new_term_index(3, 13);
         for (commit, committed) in [(own, Some(own)), (later, None)] {
             let follower = Follower::of(leader).await;
             follower
@@ -129,7 +130,8 @@ mod tests {
     /// Versions of openraft before 0.10.2 respond at once, which can lose an acknowledged write.
     #[tokio::test(start_paused = true)]
     async fn a_needless_snapshot_is_confirmed_only_after_the_log_is_flushed() {
-        let (leader, last) = (Vote::new_committed(1, 1), Some(LogId::new_term_index(1, 3)));
+        let leader = Vote::new_committed(1, 1);
+        let last = Some(LogId::new_term_index(1, 3));
         let follower = Follower::of(leader).await;
         follower.receive(append(leader, 4, last)).await;
         let snapshot = Snapshot {

@@ -66,7 +66,8 @@ impl Witness {
 
     /// The read index, if this witness is enough to confirm that `raft` leads.
     pub(crate) async fn confirm(self, raft: &Raft) -> Option<u64> {
-        let (id, (answer, index)) = (*raft.node_id(), oneshot::channel());
+        let id = *raft.node_id();
+        let (answer, index) = oneshot::channel();
         let look = move |state: &RaftState<TypeConfig>| {
             let leads = state.server_state == ServerState::Leader;
             let standing = Standing {

@@ -168,7 +168,8 @@ struct LeaderCaller {
 
 async fn run_lane(calls: LeaderCaller, mut queue: mpsc::Receiver<ForwardRequest>) {
     let places = Arc::new(Semaphore::new(CALLS_MAX));
-    let (mut held, mut crowd) = (None, Crowd::default());
+    let mut held = None;
+    let mut crowd = Crowd::default();
     while let Some(first) = next(&mut held, &mut queue).await {
         let Ok(place) = places.clone().acquire_owned().await else {
             return;
@@ -262,7 +263,8 @@ impl LeaderCaller {
             }
             Err(why) => why,
         };
-        let (leader, proposals) = (format!("{:x}", self.leader), batch.len());
+        let leader = format!("{:x}", self.leader);
+        let proposals = batch.len();
         tracing::warn!(leader, proposals, %why, "the outcome of forwarded proposals is unknown");
         planted!("unknown-reported-as-failed" => return answer_all(batch, || Attempt::Failed(ProposeError::NoLeader)));
         answer_all(batch, || Attempt::Failed(why));

@@ -245,7 +245,8 @@ impl Proposer {
         if self.space.log_is_behind() {
             return Attempt::Failed(ProposeError::TooManyRequests);
         }
-        let (began, bytes) = (Instant::now(), proposal.encoded.len());
+        let began = Instant::now();
+        let bytes = proposal.encoded.len();
         let submitted = tokio::time::timeout_at(deadline, self.submit(proposal, command)).await;
         self.writes.note(began, bytes);
         match submitted {

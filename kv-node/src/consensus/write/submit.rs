@@ -99,7 +99,8 @@ impl Submitter {
 
 async fn run(raft: Raft, mut queue: mpsc::Receiver<SubmitRequest>) {
     let window = Arc::new(Semaphore::new(BATCHES_MAX));
-    let (mut batch, mut crowd) = (Vec::new(), Crowd::default());
+    let mut batch = Vec::new();
+    let mut crowd = Crowd::default();
     loop {
         let Ok(permit) = window.clone().acquire_owned().await else {
             return;

@@ -90,10 +90,12 @@ impl Compactor {
 /// ones.
 pub(crate) async fn run(node: Node, retention: Retention, dir: PathBuf, unix_time: UnixClock) {
     let file = dir.join(FILE);
-    let (began, started) = (unix_time(), Instant::now());
+    let began = unix_time();
+    let started = Instant::now();
     let seen = load(&file).await;
     let mut compactor = Compactor::new(retention, seen, began, node.store().revision());
-    let (mut last, mut saved) = (0, None);
+    let mut last = 0;
+    let mut saved = None;
     loop {
         tokio::time::sleep(retention.pause()).await;
         // The wall clock may be set while the node runs, so time comes from the monotonic clock.
@@ -194,10 +196,12 @@ mod tests {
     #[test]
     fn restarts_do_not_prevent_compactions() {
         let retention = Retention::Period(180 * MINUTE);
-        let (mut seen, mut compacted) = (RecordedRevisions::new(), Vec::new());
+        let mut seen = RecordedRevisions::new();
+        let mut compacted = Vec::new();
         for minute in 1..400_u32 {
             // The node restarts every minute.
-            let (now, revision) = (MINUTE * minute, i64::from(minute));
+            let now = MINUTE * minute;
+            let revision = i64::from(minute);
             let mut compactor = Compactor::new(retention, seen.clone(), now, revision);
             compacted.extend(compactor.see(now, revision));
             seen = compactor.seen;

@@ -254,12 +254,15 @@ impl Comparison<'_> {
     }
 
     async fn attempt(&mut self) -> Option<Compared> {
-        let (ids, store) = (self.node.identity(), self.node.store());
+        let ids = self.node.identity();
+        let store = self.node.store();
         if self.from == 0 {
             // The hash of a whole store is refused once its revision is compacted.
             self.last = store.revision();
         }
-        let (revisions, bytes, began) = (self.from..=self.last, self.slice_bytes, Instant::now());
+        let revisions = self.from..=self.last;
+        let bytes = self.slice_bytes;
+        let began = Instant::now();
         let own = hash(store, move |store| store.hash_slice(revisions, bytes)).await?;
         let mut compared = Compared {
             revision: own.revision,
@@ -281,7 +284,8 @@ impl Comparison<'_> {
                 }
                 Asked::Answered(_) => {}
                 Asked::KnowsNoSlices => {
-                    (self.from, self.slice_bytes) = (0, u64::MAX);
+                    self.from = 0;
+                    self.slice_bytes = u64::MAX;
                     return None;
                 }
                 Asked::Silent => compared.silent.push(id),

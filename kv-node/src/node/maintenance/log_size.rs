@@ -42,7 +42,8 @@ pub(crate) async fn bound_log(
     network: Network,
     bytes_max: u64,
 ) {
-    let (mut followers, mut surplus) = (Followers::default(), Surplus::default());
+    let mut followers = Followers::default();
+    let mut surplus = Surplus::default();
     loop {
         tokio::time::sleep(LOG_CHECK_INTERVAL).await;
         let is_disk_low = space.is_disk_low();
@@ -162,7 +163,8 @@ mod tests {
 
     #[test]
     fn only_a_follower_that_catches_up_from_the_log_holds_it() {
-        let (mut followers, start) = (Followers::default(), Instant::now());
+        let mut followers = Followers::default();
+        let start = Instant::now();
         followers.note(vec![(1, 900), (2, 100)], start);
         assert_eq!(followers.slowest(Some(100), start), Some(100));
         assert_eq!(

@@ -327,7 +327,9 @@ impl Scheduled {
     }
 
     async fn write(&self, mut out: File) -> Result<Point, ScheduleError> {
-        let (mut pace, mut unsynced, mut is_first) = (Pace::new(self.writes.clone()), 0, true);
+        let mut pace = Pace::new(self.writes.clone());
+        let mut unsynced = 0;
+        let mut is_first = true;
         let (position, pieces) = backup::stream_of(&self.node).await;
         let point = position.map(|at| self.point(at.revision)).transpose()?;
         let mut pieces = std::pin::pin!(pieces);
@@ -336,13 +338,15 @@ impl Scheduled {
             let piece = pieces.next().await.ok_or(ScheduleError::Interrupted)??;
             if std::mem::take(&mut is_first) {
                 // Only now is the size known. With small values, it is several times theirs.
-                let (dir, bytes) = (self.schedule.dir.clone(), piece.remaining_bytes);
+                let dir = self.schedule.dir.clone();
+                let bytes = piece.remaining_bytes;
                 let checked = spawn_blocking(move || check_space(&dir, bytes));
                 timeout(STALLED_AFTER, checked).await???;
             }
             pace.pass(piece.bytes.len()).await;
             unsynced += piece.bytes.len();
-            let (is_full, bytes) = (unsynced >= SYNC_BYTES, encryptor.push(piece.bytes)?);
+            let is_full = unsynced >= SYNC_BYTES;
+            let bytes = encryptor.push(piece.bytes)?;
             let written = spawn_blocking(move || write_piece(out, &bytes, is_full));
             out = timeout(STALLED_AFTER, written).await???;
             if is_full {

@@ -45,7 +45,8 @@ async fn pass(store: &Store) -> Result<Result<u64, StoreFault>, JoinError> {
     let mut damage = None;
     loop {
         sleep(SCRUB_PAUSE).await;
-        let (store, before) = (store.clone(), scrub.bytes());
+        let store = store.clone();
+        let before = scrub.bytes();
         let step;
         (step, scrub) =
             spawn_blocking(move || (store.scrub_step(&mut scrub, SCRUB_SLICE_BYTES), scrub)).await?;

@@ -18,7 +18,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// Does both, a slice at a time.
 pub(crate) async fn sweep(store: Store, quota_bytes: u64) {
     loop {
-        let (store, began) = (store.clone(), Instant::now());
+        let store = store.clone();
+        let began = Instant::now();
         let pause = match spawn_blocking(move || step(&store, quota_bytes)).await {
             Ok(Ok(true)) => pause_after(began.elapsed()),
             Ok(Ok(false)) => SWEEP_INTERVAL,

@@ -38,7 +38,10 @@ fn bytes_of(records: &Records) -> usize {
 
 /// Divides records between revisions. A part has more than `bytes_max` only if it is a single revision.
 fn divide(records: &Records, bytes_max: usize) -> Vec<&Records> {
-    let (mut parts, mut start, mut end, mut bytes) = (Vec::new(), 0, 0, 0);
+    let mut parts = Vec::new();
+    let mut start = 0;
+    let mut end = 0;
+    let mut bytes = 0;
     for revision in records.chunk_by(|a, b| a.0.main == b.0.main) {
         let more = bytes_of(revision);
         if end > start && bytes + more > bytes_max {
@@ -87,7 +90,8 @@ impl Leader<'_> {
             self.change(StandbyChange::Copy(metadata)).await?;
         }
         for part in divide(&records, self.entry_bytes_max) {
-            let (first, last) = (part[0].0.main, part[part.len() - 1].0.main);
+            let first = part[0].0.main;
+            let last = part[part.len() - 1].0.main;
             let authors = &authors[authors.partition_point(|one| one.revision < first)..];
             let authors = &authors[..authors.partition_point(|one| one.revision <= last)];
             let is_large = bytes_of(part) > self.entry_bytes_max && self.node.may_amend();

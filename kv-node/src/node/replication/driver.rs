@@ -286,7 +286,8 @@ impl Driver<'_> {
             planted!("force-gives-up-on-slow-download" => let moved = 0);
             (moved, self.leader.node.store().revision())
         };
-        let (mut last, mut moved_at) = (progress(), Instant::now());
+        let mut last = progress();
+        let mut moved_at = Instant::now();
         loop {
             sleep(POLL_INTERVAL).await;
             if std::mem::replace(&mut last, progress()) != last {

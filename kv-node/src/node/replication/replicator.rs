@@ -75,7 +75,8 @@ impl<'a> Replicator<'a> {
         let mut cursor = std::mem::take(&mut self.cursor);
         self.has_replaced = false;
         let node = self.leader.node;
-        let (role, revision) = (node.role(), node.store().revision());
+        let role = node.role();
+        let revision = node.store().revision();
         let Some(cluster_id) = role.other() else {
             return self.identify().await.map(|()| Heard::default());
         };

@@ -123,7 +123,8 @@ pub(super) async fn copy(
         .store()
         .with_state(|state| (state.revision(), secret_of(state)));
     let metadata = SharedMetadata::of(block_in_place(|| backup.metadata())?);
-    let (revision, compacted) = (summary.revision, summary.compacted);
+    let revision = summary.revision;
+    let compacted = summary.compacted;
     let has_fallback = begin(leader, source_id, revision).await?;
     tracing::info!(revision, has_fallback, "copying a full backup of the source");
     let auth = Some(metadata.auth(secret));
@@ -214,7 +215,8 @@ fn unknown_keys(node: &Node, backup: &Database<File>, through: i64) -> Result<Ve
     {
         known.insert(digest(record?.1.key()));
     }
-    let (mut stale, mut next) = (Vec::new(), Some(Bytes::new()));
+    let mut stale = Vec::new();
+    let mut next = Some(Bytes::new());
     while let Some(from) = next {
         next = node.store().with_state(|state| {
             state.visit_sizes(&from, KEYS_PER_SLICE, |key, _| {
@@ -235,7 +237,8 @@ fn with_deletions(
         .len()
         .div_ceil(revisions.clone().take(keys.len()).count().max(1));
     let mains = revisions.flat_map(move |main| std::iter::repeat_n(main, each));
-    let (mut records, mut deletions) = (records.peekable(), keys.into_iter().zip(mains).peekable());
+    let mut records = records.peekable();
+    let mut deletions = keys.into_iter().zip(mains).peekable();
     let mut last = Revision { main: 0, sub: 0 };
     std::iter::from_fn(move || {
         let due = deletions.peek().map_or(i64::MAX, |(_, main)| *main);

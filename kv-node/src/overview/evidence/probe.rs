@@ -130,7 +130,8 @@ impl Prober {
     ) -> Result<(), Failure> {
         let limit = self.network.deadlines().tick() * limits::PROBE + round_trip * SLOW_START_ROUND_TRIPS;
         let echoed = self.echo(target, transport, LARGE_PROBE_BYTES, limit).await;
-        let (kib, ms) = (LARGE_PROBE_BYTES >> 10, limit.as_millis());
+        let kib = LARGE_PROBE_BYTES >> 10;
+        let ms = limit.as_millis();
         echoed.map(drop).ok_or_else(|| {
             (
                 Fault::LowBandwidth,
@@ -163,7 +164,8 @@ impl Prober {
         };
         let json = Bytes::from(serde_json::to_vec(&ping).expect("three numbers"));
         let limit = self.network.deadlines().call();
-        let (began, sent_ms) = (Instant::now(), self.node.unix_ms());
+        let began = Instant::now();
+        let sent_ms = self.node.unix_ms();
         let failure = match timeout(limit, Box::pin(send(transport, PING, json))).await {
             Ok(Ok(json)) => {
                 let theirs = serde_json::from_slice(&json).ok();
@@ -187,7 +189,8 @@ impl Prober {
         let Ok(hello) = self.client.hello(&target.url).await else {
             return foreign(status.message().to_owned());
         };
-        let (node, name) = (hello.seen.node_id, hello.seen.member.name);
+        let node = hello.seen.node_id;
+        let name = hello.seen.member.name;
         // The node of a new member has an ID of its own until it has joined.
         let is_joining = target.name.is_empty() && !self.node.membership().listed().contains_key(&node);
         match hello.seen.cluster_id {
@@ -221,7 +224,8 @@ impl Prober {
     /// Repeats the steps of TLS one by one. In a call, a handshake that hangs looks like a machine that is down, and a rejected certificate
     /// like a broken connection.
     async fn handshake(&self, url: &Uri) -> Option<Failure> {
-        let (tls, limit) = (self.network.tls()?, self.network.deadlines().connect());
+        let tls = self.network.tls()?;
+        let limit = self.network.deadlines().connect();
         let connect = async {
             let mut addresses = self.names.clone().resolve(host_of(url).to_owned()).await?;
             addresses

@@ -19,7 +19,8 @@ pub(super) fn differing(case: &Case<'_>, edge: &Edge<'_>, healthy: &[Edge<'_>]) 
     };
     let other = healthy.iter().find(is_elsewhere).filter(|_| !own.is_empty())?;
     let words = |addresses: &[IpAddr]| list(&Vec::from_iter(addresses.iter().map(IpAddr::to_string)));
-    let (from, to) = (case.name(edge.from), case.name(edge.to));
+    let from = case.name(edge.from);
+    let to = case.name(edge.to);
     let text = format!(
         "{from} looks for {to} at {}, but {} reaches it at {}",
         words(own),
@@ -62,10 +63,8 @@ pub(super) fn failing(
         true => "The last addresses still work, but a member that restarts or moves will not be found",
         false => "Without an earlier address, there is no connection",
     };
-    let (from, to) = (
-        case.names(sources.iter().copied()),
-        case.names(targets.iter().copied()),
-    );
+    let from = case.names(sources.iter().copied());
+    let to = case.names(targets.iter().copied());
     let mut finding = Finding::warning(
         Code::DnsFails,
         format!("DNS lookup fails: {from} cannot look up the address of {to}. {effect}."),

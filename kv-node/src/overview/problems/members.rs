@@ -47,7 +47,8 @@ pub(super) fn no_leader(case: &Case<'_>, known: &[Finding]) -> Option<Finding> {
 
 /// `n3 has not responded for 34 s`, the cause, and what autopilot will do.
 pub(super) fn silence(case: &Case<'_>, id: &str, cause: &str) -> String {
-    let (name, member) = (case.name(id), case.member(id));
+    let name = case.name(id);
+    let member = case.member(id);
     let Some((member, ms)) = member.zip(member.and_then(|member| member.silent_for_ms)) else {
         return format!("{name} does not respond{cause}");
     };
@@ -212,7 +213,8 @@ pub(super) fn of_alarms(case: &Case<'_>) -> Vec<Finding> {
     // Without a majority of members that agree, it is unknown which ones are damaged.
     let is_unknown = corrupt.clone().count() * 2 >= responding.count();
     let finding = |id: &str| {
-        let (name, is_member) = (case.name(id), case.member(id).is_some());
+        let name = case.name(id);
+        let is_member = case.member(id).is_some();
         if is_member && is_unknown {
             return Finding::error(
                 Code::DataDiffer,

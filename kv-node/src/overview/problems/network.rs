@@ -280,7 +280,8 @@ impl Group<'_, '_> {
     fn of_broken_links(&self) -> (String, String) {
         let is_gone = |edge: &Edge<'_>| !runs(self.case, edge);
         if self.edges.iter().all(is_gone) {
-            let (from, to) = (self.case.names(self.sources()), self.case.names(self.targets()));
+            let from = self.case.names(self.sources());
+            let to = self.case.names(self.targets());
             return (
                 format!(
                     "{from} cannot reach {to}: either that side is down, or the network between the two sides has failed"

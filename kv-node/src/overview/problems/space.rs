@@ -32,10 +32,8 @@ pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
 }
 
 fn of_alarm(case: &Case<'_>, id: &str) -> Finding {
-    let (name, node) = (
-        case.name(id),
-        case.member(id).and_then(|member| member.node.as_ref()),
-    );
+    let name = case.name(id);
+    let node = case.member(id).and_then(|member| member.node.as_ref());
     if let Some(node) = node.filter(|node| node.free_bytes.is_some_and(|free| free < FREE_BYTES_MIN)) {
         return full_disk(id, name, node, "Writes are rejected").error_if(true);
     }
@@ -114,7 +112,8 @@ fn of_quota(case: &Case<'_>) -> Option<Finding> {
             .checked_div(it.node.quota_bytes)
     };
     let fullest = case.witnesses().max_by_key(percent)?;
-    let (node, percent) = (fullest.node, percent(&fullest)?);
+    let node = fullest.node;
+    let percent = percent(&fullest)?;
     let left_bytes = node.quota_bytes.saturating_sub(node.db_used_bytes);
     let forecast = forecast(fullest, left_bytes, fullest.evidence.growth.store_bytes_per_s);
     let text = format!(
@@ -161,7 +160,8 @@ fn of_history(case: &Case<'_>) -> Option<Finding> {
     let least = case
         .witnesses()
         .min_by_key(|witness| witness.evidence.uncompacted_revisions)?;
-    let (node, revisions) = (least.node, least.evidence.uncompacted_revisions);
+    let node = least.node;
+    let revisions = least.evidence.uncompacted_revisions;
     let is_large = revisions >= limits::REVISIONS_MAX || node.db_used_bytes >= node.quota_bytes / 2;
     (is_large && revisions > node.keys.saturating_mul(2)).then(|| {
         Finding::warning(

@@ -35,7 +35,8 @@ pub(in crate::overview) fn tolerance(case: &Case<'_>, by_leader: i64) -> i64 {
             .is_some_and(|fault| edge.link.is_blocked || !only_delays(fault))
     });
     let is_broken = |one: usize, other: usize| {
-        let (one, other) = (fit[one], fit[other]);
+        let one = fit[one];
+        let other = fit[other];
         broken
             .iter()
             .any(|edge| [(one, other), (other, one)].contains(&(edge.from, edge.to)))

@@ -131,7 +131,8 @@ impl<J> PasswordQueue<J> {
 
     /// The index of the oldest attempt of the host with the most attempts, of the peer with the most.
     fn oldest_of_most(&self) -> usize {
-        let (mut of_peer, mut of_host) = (HashMap::new(), HashMap::new());
+        let mut of_peer = HashMap::new();
+        let mut of_host = HashMap::new();
         for QueuedAttempt { attempt, .. } in &self.waiting {
             *of_peer.entry(attempt.host.peer).or_insert(0) += 1;
             *of_host.entry(attempt.host).or_insert(0) += 1;

@@ -37,7 +37,8 @@ pub(crate) struct Uses(RwLock<HashMap<[u8; MAC_BYTES], Duration>>);
 impl Uses {
     /// Whether a token is valid now. If so, it stays valid for at least another `ttl`.
     pub(super) fn accept(&self, token: &Token, ttl: Duration, now: Duration) -> bool {
-        let (recorded, tolerance) = (self.0.read().get(&token.mac).copied(), ttl / RECORDED_PART);
+        let recorded = self.0.read().get(&token.mac).copied();
+        let tolerance = ttl / RECORDED_PART;
         let is_valid = |used: Duration| now < used + ttl + tolerance;
         if now >= token.until && !recorded.is_some_and(is_valid) {
             return false;
@@ -132,7 +133,8 @@ mod tests {
         };
         let issued = issue(&bearer, &SECRET, at(100));
         let token = read(issued.as_bytes(), &SECRET).unwrap();
-        let (uses, ttl) = (Uses::default(), at(100));
+        let uses = Uses::default();
+        let ttl = at(100);
         assert!(!uses.accept(&token, ttl, at(100)), "it was never used");
         for now in [50, 149, 248] {
             assert!(uses.accept(&token, ttl, at(now)), "{now}");

@@ -55,7 +55,8 @@ pub(super) fn rebuild(best: &Opened, into: &Path, unfinished: Unfinished) -> Res
     })?;
     let revision = best.data.revision();
     let part = unfinished.path();
-    let (metadata, origin) = (best.data.salvage.metadata(), best.data.origin());
+    let metadata = best.data.salvage.metadata();
+    let origin = best.data.origin();
     best.data.write(
         metadata,
         &origin,
@@ -71,7 +72,8 @@ pub(super) fn rebuild(best: &Opened, into: &Path, unfinished: Unfinished) -> Res
         zone: old.map(|member| member.zone.clone()).unwrap_or_default(),
         ..Member::default()
     };
-    let (node_id, cluster_id) = (rand::random::<u64>().max(1), rand::random::<u64>().max(1));
+    let node_id = rand::random::<u64>().max(1);
+    let cluster_id = rand::random::<u64>().max(1);
     let founders: BTreeMap<u64, Member> = [(node_id, member)].into();
     let mut identity = Identity::new(node_id);
     identity.hold(Ballot {

@@ -224,7 +224,8 @@ mod tests {
     #[test]
     fn refuses_while_a_quorum_could_come_back() {
         const THREE: &[&[u64]] = &[&[1, 2, 3]];
-        let (one, two) = (survivor(1, 3, 100, THREE), survivor(2, 3, 100, THREE));
+        let one = survivor(1, 3, 100, THREE);
+        let two = survivor(2, 3, 100, THREE);
         let alone = std::slice::from_ref(&one);
         let refused = judged(alone, &[]).unwrap_err();
         assert!(

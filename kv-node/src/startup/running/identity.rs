@@ -77,7 +77,8 @@ fn check_name(identity: &Identity, settings: &Settings) -> Result<(), BootstrapE
     };
     let is_taken = identity.members.values().any(|other| other.name == settings.name);
     if is_taken || members.contains_key(&owner.name) {
-        let (owner, name) = (owner.name.clone(), settings.name.clone());
+        let owner = owner.name.clone();
+        let name = settings.name.clone();
         return Err(BootstrapError::OtherMember { owner, name });
     }
     Ok(())
@@ -232,7 +233,8 @@ impl Running {
             return Ok(());
         }
         let is_new = wal.last().is_none() && wal.vote().is_none() && store.applied().is_none();
-        let (dir, store) = (self.settings.data_dir.clone(), store.clone());
+        let dir = self.settings.data_dir.clone();
+        let store = store.clone();
         let founders = match start {
             Start::Found(founders) if is_new => Some(founders.clone()),
             _ => None,

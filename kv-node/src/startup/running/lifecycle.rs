@@ -57,7 +57,8 @@ async fn run_with_restarts(
                     return Err(RunError::Failed(format!("{fault}. {SALVAGE}")));
                 }
                 tracing::error!("restarting to verify the store, and to repair it if necessary: {fault}");
-                (has_run, repaired) = (true, Some(Instant::now()));
+                has_run = true;
+                repaired = Some(Instant::now());
             }
             // The disk is full again.
             Err(error) if has_run && error.is_full_disk() => {

@@ -44,7 +44,8 @@ pub(super) async fn open(
 fn is_full_member(raft: &Raft, client_urls: &[String]) -> bool {
     let metrics = raft.server_metrics();
     let metrics = metrics.borrow_watched();
-    let (membership, id) = (metrics.committed_membership_config.membership(), raft.node_id());
+    let membership = metrics.committed_membership_config.membership();
+    let id = raft.node_id();
     // While the promotion is in progress, the former voters still need a quorum among themselves.
     let votes = membership
         .get_joint_config()

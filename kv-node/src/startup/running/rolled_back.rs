@@ -117,7 +117,8 @@ impl Running {
         node: &Node,
         heartbeats: Answerer,
     ) -> impl Future<Output = ()> + use<> {
-        let (local, refused) = (self.local.clone(), node.inner.refused.clone());
+        let local = self.local.clone();
+        let refused = node.inner.refused.clone();
         let why = RunError::RolledBack(node.identity().member_id).to_string();
         async move {
             heartbeats.rolled_back().await;

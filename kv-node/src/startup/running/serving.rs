@@ -111,7 +111,8 @@ impl Running {
                 .merge(api::version_route(self.settings.etcd_version))
                 .merge(faults.clone().unwrap_or_default()),
         });
-        let (transfers, stop) = (network.transfers().clone(), self.stop_peers.clone());
+        let transfers = network.transfers().clone();
+        let stop = self.stop_peers.clone();
         inner.background.spawn(async move {
             stop.cancelled().await;
             transfers.close();
@@ -139,7 +140,8 @@ impl Running {
             network: network.clone(),
             survey,
         };
-        let (refused, local) = (inner.refused.clone(), self.local.clone());
+        let refused = inner.refused.clone();
+        let local = self.local.clone();
         let read_index = inner.read_index.clone();
         self.background(node, async move {
             let why = announced.keep().await;

@@ -19,7 +19,8 @@ impl Ages {
         seen.push((now, revision));
         let mut middle = 1;
         while middle + 1 < seen.len() {
-            let ((before, first), (after, last)) = (seen[middle - 1], seen[middle + 1]);
+            let (before, first) = seen[middle - 1];
+            let (after, last) = seen[middle + 1];
             let is_exact = (after - before) * PRECISION <= now - after;
             if first == last || is_exact {
                 seen.remove(middle);
@@ -49,7 +50,8 @@ mod tests {
     #[test]
     fn ages_are_known_well_enough_for_ever() {
         const SECONDS: u64 = 20_000;
-        let (ages, start) = (Ages::default(), Instant::now());
+        let ages = Ages::default();
+        let start = Instant::now();
         // Something is written every seven seconds, and nothing for an hour.
         let revision = |second: u64| 1 + (second.min(5_000) + second.saturating_sub(8_600)).cast_signed() / 7;
         for second in 0..SECONDS {

@@ -105,7 +105,8 @@ mod tests {
 
     #[test]
     fn a_heavy_client_is_found_among_very_many_light_ones() {
-        let (clients, start) = (BusyClients::default(), Instant::now());
+        let clients = BusyClients::default();
+        let start = Instant::now();
         clients.usage(start);
         for light in 0..50_000 {
             clients.count("", &format!("10.0.{light}"), None, false);

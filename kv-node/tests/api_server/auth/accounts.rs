@@ -73,7 +73,8 @@ async fn users_and_roles_are_for_administrators_but_ones_own() {
 async fn changes_take_effect_for_the_next_request() {
     let server = Server::start().await;
     let (root, alice) = enable(&server).await;
-    let (mut auth, mut kv) = (server.auth(), server.kv());
+    let mut auth = server.auth();
+    let mut kv = server.kv();
     let revoke = AuthRoleRevokePermissionRequest {
         role: "app".into(),
         key: "r".into(),

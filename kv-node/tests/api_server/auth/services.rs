@@ -11,7 +11,9 @@ use super::*;
 async fn what_concerns_the_cluster_is_for_administrators() {
     let server = Server::start().await;
     let (root, alice) = enable(&server).await;
-    let (mut cluster, mut maintenance, mut kv) = (server.cluster(), server.maintenance(), server.kv());
+    let mut cluster = server.cluster();
+    let mut maintenance = server.maintenance();
+    let mut kv = server.kv();
     let everyone = pb::MemberListRequest::default;
     assert_eq!(refusal(cluster.member_list(everyone()).await), user_empty());
     cluster.member_list(with(&alice, everyone())).await.unwrap();

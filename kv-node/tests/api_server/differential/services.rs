@@ -31,7 +31,8 @@ fn asked(method: Method, request: BoxedStrategy<Value>) -> BoxedStrategy<Asked> 
 /// Every lease has its own lock and election, so that no request has to wait.
 pub(super) fn lock_or_election() -> BoxedStrategy<Asked> {
     let of_lease = |lease: i64| {
-        let (lock, election) = (format!("lock{lease}"), format!("election{lease}"));
+        let lock = format!("lock{lease}");
+        let election = format!("election{lease}");
         let key = format!("{lock}/{lease}");
         prop_oneof![
             Just((Method::Lock, json!({"name": lock, "lease": lease}))),

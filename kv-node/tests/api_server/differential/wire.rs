@@ -103,7 +103,8 @@ impl Wire {
                     Ok(answer) => answer,
                     Err(error) => return json!({BROKEN: error.to_string()}),
                 };
-                let (status, kind) = (answer.status().as_u16(), answer.headers()["content-type"].clone());
+                let status = answer.status().as_u16();
+                let kind = answer.headers()["content-type"].clone();
                 let text = answer.text().await.unwrap();
                 let json = text
                     .lines()

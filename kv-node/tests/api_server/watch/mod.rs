@@ -129,7 +129,8 @@ impl Talk {
             },
             ..request
         };
-        let (key, end) = (text(&request.key), text(&request.range_end));
+        let key = text(&request.key);
+        let end = text(&request.range_end);
         writeln!(self.said, "> watch {key:?} {end:?}{id}{from}").unwrap();
         self.ask(RequestUnion::CreateRequest(request)).await;
         self.hear().await;

@@ -21,7 +21,8 @@ async fn what_is_too_large_for_a_message_comes_in_fragments() {
             let puts = ["a", "b", "c", "d", "e"].map(|key| put(key, letter.repeat(300_000)));
             talk.kv.txn(txn(puts.map(Op::RequestPut))).await.unwrap();
         }
-        let (mut transcript, mut heard) = (String::new(), 0);
+        let mut transcript = String::new();
+        let mut heard = 0;
         while heard < 20 {
             let answer = talk.answer().await;
             heard += answer.events.len();

@@ -151,7 +151,8 @@ fn end_group(leader: Pid, mut reap: impl FnMut()) {
 #[must_use]
 pub fn run_helper() -> Option<ExitCode> {
     let mut words = std::env::args_os().skip(1);
-    let (role, subject) = (words.next()?, words.next()?);
+    let role = words.next()?;
+    let subject = words.next()?;
     if role == LAUNCH {
         return Some(launch(Command::new(subject).args(words)));
     }

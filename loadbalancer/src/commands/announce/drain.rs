@@ -51,7 +51,8 @@ fn connections(sockets: &str, port: u16) -> Option<usize> {
     let port = format!(":{port:04X}");
     let states = sockets.lines().filter_map(|line| {
         let mut columns = line.split_whitespace();
-        let (local, state) = (columns.nth(1)?, columns.nth(1)?);
+        let local = columns.nth(1)?;
+        let state = columns.nth(1)?;
         local.ends_with(&port).then_some(state)
     });
     let states: Vec<&str> = states.collect();

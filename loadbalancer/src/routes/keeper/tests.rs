@@ -63,7 +63,9 @@ impl Rig {
 #[tokio::test(start_paused = true)]
 async fn a_path_stays_with_its_service_unless_it_is_reserved_for_another() {
     let mut rig = Rig::new();
-    let (shop, late, admin) = (("shop", "/", 5), ("late", "/", 7), ("admin", "/admin", 9));
+    let shop = ("shop", "/", 5);
+    let late = ("late", "/", 7);
+    let admin = ("admin", "/admin", 9);
     rig.announce(&[shop, shop, late, admin]);
     assert_eq!(rig.shown(), ["/admin admin 1", "/ shop 2"]);
     // All its instances have been replaced.
@@ -86,7 +88,8 @@ async fn a_path_stays_with_its_service_unless_it_is_reserved_for_another() {
 #[test]
 fn a_reservation_covers_the_paths_below_it() {
     let mut rig = Rig::new();
-    let (intruder, stock) = (("intruder", "/admin/login", 5), ("stock", "/admin/stock", 7));
+    let intruder = ("intruder", "/admin/login", 5);
+    let stock = ("stock", "/admin/stock", 7);
     let all = [("admin", "/admin", 3), intruder, stock, ("shop", "/", 9)];
     rig.announce(&all);
     assert_eq!(

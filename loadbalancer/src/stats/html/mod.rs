@@ -110,7 +110,8 @@ fn listener(out: &mut String, pool: &PoolSnapshot) {
         "<section><h2>{title} <small>on {}</small></h2>\n<dl>",
         pool.listen
     );
-    let (usable, all) = (pool.usable, pool.backends.len());
+    let usable = pool.usable;
+    let all = pool.backends.len();
     figure(out, "usable", &format!("{usable} of {all}"), usable == 0);
     if pool.circuit != "closed" {
         figure(out, "circuit", pool.circuit, true);

@@ -63,7 +63,8 @@ fn last_check(out: &mut String, check: Option<&CheckSnapshot>, of: Option<&str>)
         Some(check) => {
             let class = if check.good { "good" } else { "bad" };
             let of = of.map(|name| format!("{} · ", Text(name))).unwrap_or_default();
-            let (text, latency) = (Text(&check.text), latency(check.latency_us));
+            let text = Text(&check.text);
+            let latency = latency(check.latency_us);
             let _ = write!(
                 out,
                 "<span class=\"{class}\">{text}</span><small>{of}{latency}</small>"
@@ -153,7 +154,8 @@ fn names(out: &mut String, instances: &[Instance<'_>]) {
         shown.sort_by_key(|instance| instance.state() == State::Up);
     }
     for instance in shown.iter().take(INSTANCES_SHOWN) {
-        let (state, address) = (instance.state().as_str(), &instance.worst.0.address);
+        let state = instance.state().as_str();
+        let address = &instance.worst.0.address;
         let _ = write!(
             out,
             "<span class=\"instance {state}\" title=\"{}\"><bdi>{}</bdi>",
@@ -256,7 +258,8 @@ pub(super) fn paths(out: &mut String, pools: &[&PoolSnapshot]) {
         .chain(counters.iter().map(String::as_str));
     table(out, "paths", &Vec::from_iter(headings), |out| {
         for pool in pools {
-            let (path, circuit) = (Text(pool.path().unwrap_or_default()), pool.circuit);
+            let path = Text(pool.path().unwrap_or_default());
+            let circuit = pool.circuit;
             let class = if circuit == "closed" { "good" } else { "bad" };
             let _ = write!(
                 out,

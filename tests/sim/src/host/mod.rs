@@ -261,11 +261,16 @@ impl Machine {
         killed: CancellationToken,
         opened: Arc<Mutex<Option<Wal>>>,
     ) -> Env {
-        let (log, store, pace) = (self.log.mount(), self.store.clone(), self.disk.clone());
+        let log = self.log.mount();
+        let store = self.store.clone();
+        let pace = self.disk.clone();
         let started = Instant::now();
         let drift_ppm = self.cluster.drift_ppm.get(self.host).copied().unwrap_or(0);
-        let (trace, clock_error_ms) = (self.trace.clone(), self.clock_error_ms.clone());
-        let (host, promise, verdict) = (self.host, self.promise.clone(), self.verdict.clone());
+        let trace = self.trace.clone();
+        let clock_error_ms = self.clock_error_ms.clone();
+        let host = self.host;
+        let promise = self.promise.clone();
+        let verdict = self.verdict.clone();
         let max_record_bytes = self.cluster.record_bytes_max();
         Env {
             log: Arc::new(move |_, options| {
@@ -362,7 +367,8 @@ impl Machine {
         let up = self.up.take()?;
         self.trace.say(format_args!("node {} stops", self.host));
         let _ = up.stop.send(How::Orderly);
-        let (killed, task) = (up.killed, up.task);
+        let killed = up.killed;
+        let task = up.task;
         let is_stopping = self.is_stopping.clone();
         is_stopping.store(true, Ordering::Relaxed);
         Some(tokio::spawn(async move {
@@ -386,7 +392,9 @@ impl Machine {
 
     /// Replaces the disks while no process runs. The log is not to blame for what it lacks then.
     pub(crate) fn restore_disks(&mut self, disks: Disks) {
-        (self.log, self.store, self.identity) = (disks.log, disks.store, disks.identity);
+        self.log = disks.log;
+        self.store = disks.store;
+        self.identity = disks.identity;
         self.promise = Arc::default();
     }
 

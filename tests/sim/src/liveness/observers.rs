@@ -108,7 +108,8 @@ impl Member {
         for number in 0.. {
             let sent = Instant::now();
             samples(&mut self.seen.lock()).push(Sample { sent, answer: None });
-            let (member, request) = (self.clone(), request.clone());
+            let member = self.clone();
+            let request = request.clone();
             pending.spawn(async move {
                 let is_ok = call(member.transport, &request).await.is_ok();
                 samples(&mut member.seen.lock())[number].answer = Some((Instant::now(), is_ok));

@@ -291,7 +291,8 @@ impl World {
         );
         let outside = Outside::new(self.files.join("other"));
         let machine = |at| {
-            let (trace, verdict) = (self.trace.clone(), self.verdict.clone());
+            let trace = self.trace.clone();
+            let verdict = self.verdict.clone();
             Machine::new(
                 at,
                 net.clone(),

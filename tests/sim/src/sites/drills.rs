@@ -331,7 +331,8 @@ impl World {
     }
 
     async fn rescue(&self) -> Checked {
-        let (primary, standby) = (self.primary(), self.standby());
+        let primary = self.primary();
+        let standby = self.standby();
         self.catch_up(standby).await?;
         self.ask_promotion(standby, false).await?;
         let is_fenced = |node: kv_node::Node| matches!(node.store().with_state(role), Role::Fenced { .. });
@@ -357,7 +358,8 @@ impl World {
     }
 
     async fn empty_disks(&self) -> Checked {
-        let (primary, standby) = (self.primary(), self.standby());
+        let primary = self.primary();
+        let standby = self.standby();
         let peace = self.peace.write().await;
         let copied = self.catch_up(standby).await?;
         let safe = self.check_archive().await?;
@@ -590,7 +592,8 @@ impl World {
                 .for_each(|machine| machine.set_clock_error(error_ms));
             for _ in 0..if error_ms == 0 { 3 } else { 20 } {
                 until("a write", async || self.write_key(primary).await).await?;
-                let (least, unix_ms) = (node.store().revision(), now_ms());
+                let least = node.store().revision();
+                let unix_ms = now_ms();
                 sleep(Duration::from_millis(300)).await;
                 moments.push((unix_ms, least..=node.store().revision()));
             }

@@ -183,10 +183,8 @@ impl ObjectStore for Link {
                 .await
                 .and_then(|_| failure("the answer was lost")),
             Some(2) => {
-                let (path, delay) = (
-                    path.clone(),
-                    Duration::from_millis(self.objects.random.lock().below(20_000)),
-                );
+                let path = path.clone();
+                let delay = Duration::from_millis(self.objects.random.lock().below(20_000));
                 tokio::spawn(async move {
                     sleep(delay).await;
                     // Nobody waits for the answer any more.
@@ -220,13 +218,13 @@ impl ObjectStore for Link {
     async fn get_opts(&self, path: &Path, options: GetOptions) -> Result<GetResult> {
         self.arrive(0).await?;
         let found = self.objects.store.get_opts(path, options).await?;
-        let (meta, range, link) = (found.meta.clone(), found.range.clone(), self.clone());
+        let meta = found.meta.clone();
+        let range = found.range.clone();
+        let link = self.clone();
         let bytes = found.bytes().await?;
         let pieces = stream::iter((0..bytes.len()).step_by(PIECE_BYTES)).then(move |start| {
-            let (link, piece) = (
-                link.clone(),
-                bytes.slice(start..bytes.len().min(start + PIECE_BYTES)),
-            );
+            let link = link.clone();
+            let piece = bytes.slice(start..bytes.len().min(start + PIECE_BYTES));
             async move {
                 link.carry(piece.len()).await;
                 Ok(piece)
@@ -251,7 +249,8 @@ impl ObjectStore for Link {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (link, prefix) = (self.clone(), prefix.cloned());
+        let link = self.clone();
+        let prefix = prefix.cloned();
         let listed = async move {
             link.arrive(0)
                 .await
@@ -280,7 +279,8 @@ struct Upload {
 #[async_trait::async_trait]
 impl MultipartUpload for Upload {
     fn put_part(&mut self, data: PutPayload) -> UploadPart {
-        let (link, bytes) = (self.link.clone(), data.content_length());
+        let link = self.link.clone();
+        let bytes = data.content_length();
         let stored = self.upload.put_part(data);
         async move {
             link.arrive(bytes).await?;

@@ -35,7 +35,8 @@ fn run_with(seed: u64, seconds: u64, more: &[&str]) -> Outcome {
 #[test]
 fn the_same_seed_gives_the_same_trace() {
     for seed in [2, 8] {
-        let (first, second) = (run(seed, 20), run(seed, 20));
+        let first = run(seed, 20);
+        let second = run(seed, 20);
         assert!(first.notes > 1000, "{first:?}");
         assert_eq!(
             (first.trace, first.notes),

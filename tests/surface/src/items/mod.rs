@@ -106,7 +106,8 @@ fn is_impl(item: &PublicItem) -> bool {
 }
 
 fn entries_of(item: &PublicItem, owner: &Owner) -> Vec<String> {
-    let (path, text) = (&owner.path, signature::of(item, owner.library(), owner.name()));
+    let path = &owner.path;
+    let text = signature::of(item, owner.library(), owner.name());
     if is_impl(item) {
         return Vec::from_iter(entry_of_impl(text.trim_start_matches("unsafe "), owner));
     }

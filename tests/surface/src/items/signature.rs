@@ -9,7 +9,8 @@ const STANDARD: [&str; 3] = ["alloc", "core", "std"];
 
 /// The text of an item that belongs to the type or module `owner` in `library`.
 pub(super) fn of(item: &PublicItem, library: &str, owner: &str) -> String {
-    let (mut generics, mut lifetimes) = (Vec::new(), Vec::new());
+    let mut generics = Vec::new();
+    let mut lifetimes = Vec::new();
     let mut text = String::new();
     for part in parts(item) {
         match part {

@@ -168,7 +168,8 @@ async fn add_accounts(store: &Store, names: &[String]) {
             .role_grant_permission(name, permission)
             .await
             .unwrap();
-        let (user, role) = (name.clone(), name.clone());
+        let user = name.clone();
+        let role = name.clone();
         store
             .client
             .user_grant_role(AuthUserGrantRoleRequest { user, role })
@@ -197,7 +198,8 @@ async fn commands_change_exactly_their_user_or_role() {
     assert_eq!(browser.run(fits).await, true, "long names are wrapped");
     let listed = client.user_list(AuthUserListRequest {}).await.unwrap().users;
     assert_eq!(listed.len(), names.len());
-    let (mut users, mut roles) = (Vec::new(), Vec::new());
+    let mut users = Vec::new();
+    let mut roles = Vec::new();
     for (at, name) in listed.iter().enumerate() {
         let commands = in_menu(&browser, "users", at, &["Revoke", "Delete"]).await;
         users.push((name.clone(), commands));
@@ -244,10 +246,8 @@ async fn commands_for_members_and_leases_can_be_pasted() {
     let first = "n1 `echo x` \x1b";
     let store = Store::start(first, &[]).await;
     let browser = open(&store, "members").await;
-    let (name, peer) = (
-        "my quorate \"$HOME\" it's",
-        format!("http://127.0.0.1:{}", free_ports(1)),
-    );
+    let name = "my quorate \"$HOME\" it's";
+    let peer = format!("http://127.0.0.1:{}", free_ports(1));
     browser.press("Add a member").await;
     for (field, text) in [("name", name), ("url", &peer), ("role", "learner")] {
         browser

@@ -106,10 +106,8 @@ fn the_search_finds_a_key_in_every_spelling() {
 fn a_damaged_key_is_not_shown() {
     let (shell, canaries) = with_key();
     let port = free_ports(3);
-    let (node, url) = (
-        format!("quorate node {}", member_flags("http", port)),
-        format!("https://127.0.0.1:{port}"),
-    );
+    let node = format!("quorate node {}", member_flags("http", port));
+    let url = format!("https://127.0.0.1:{port}");
     let commands = [
         format!("{node} --cert-file cert --key-file bad"),
         format!("{node} --cert-file bad --key-file key"),

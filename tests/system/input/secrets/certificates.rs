@@ -219,7 +219,8 @@ fn issuer(ca: &Owner, twist: Twist) -> Option<(Owner, Vec<Vec<u8>>)> {
 
 /// A directory with the trusted CA in `ca.pem`.
 fn with_ca() -> (Shell, Owner) {
-    let (shell, ca) = (Shell::new(), Owner::new("ca", Form::Ca));
+    let shell = Shell::new();
+    let ca = Owner::new("ca", Form::Ca);
     save(&shell, "ca", &ca, &ca);
     (shell, ca)
 }

@@ -44,7 +44,8 @@ fn layouts(text: &str) -> Vec<(&'static str, Vec<u8>)> {
 
 #[test]
 fn no_layout_loses_a_certificate_or_a_key() {
-    let (shell, owner) = (Shell::new(), Owner::new("ca", Form::Ca));
+    let shell = Shell::new();
+    let owner = Owner::new("ca", Form::Ca);
     let file = shell.dir().join("file");
     let both = [
         owner.issued_by(&owner),

@@ -109,7 +109,8 @@ impl Owner {
 
 /// A certificate with the signature of another one.
 pub(super) fn with_signature_of(certificate: &[u8], other: &[u8]) -> Vec<u8> {
-    let (own, other) = (fields(certificate), fields(other));
+    let own = fields(certificate);
+    let other = fields(other);
     sequence(&[own[0], other[1], other[2]])
 }
 

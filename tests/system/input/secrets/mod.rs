@@ -77,10 +77,8 @@ impl Shell {
 
 /// The flags of a single member that serves clients at a port, and has the next one for peers.
 fn member_flags(scheme: &str, port: u16) -> String {
-    let (client, peer) = (
-        format!("{scheme}://127.0.0.1:{port}"),
-        format!("http://127.0.0.1:{}", port + 1),
-    );
+    let client = format!("{scheme}://127.0.0.1:{port}");
+    let peer = format!("http://127.0.0.1:{}", port + 1);
     format!(
         "--name m --data-dir data-{port} --listen-client-urls {client} --advertise-client-urls {client} \
          --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} --initial-cluster m={peer}"

@@ -56,7 +56,8 @@ async fn documented(server: &Server) -> BTreeSet<String> {
 /// The method and path of a row of [`routes`], if it calls an API.
 fn route_of(request: &str) -> Option<String> {
     let mut words = request.split([' ', '?', '\n']);
-    let (method, path) = (words.next()?.replace("HEAD", "GET"), words.next()?);
+    let method = words.next()?.replace("HEAD", "GET");
+    let path = words.next()?;
     let is_api = !Regex::new(NOT_API).unwrap().is_match(path);
     is_api.then(|| format!("{method} {}", path.trim_end_matches('/')))
 }

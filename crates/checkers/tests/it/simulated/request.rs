@@ -76,7 +76,8 @@ impl Simulation {
     /// A transaction on two keys that only transactions use.
     fn txn(&mut self) -> Txn {
         let key = |index| format!("t/{index}");
-        let (a, b) = (self.random.below(3), self.random.below(3));
+        let a = self.random.below(3);
+        let b = self.random.below(3);
         let there = self.store.now.get(&key(a));
         let is = match (self.random.below(3), there) {
             (0, Some(kv)) => Test::Value(kv.value.clone()),

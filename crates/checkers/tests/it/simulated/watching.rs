@@ -71,7 +71,8 @@ fn session(
         .iter()
         .filter(|made| (from..=until).contains(&made.revision))
         .collect();
-    let (first, last) = (made.first()?, made.last()?);
+    let first = made.first()?;
+    let last = made.last()?;
     let mut responses = Vec::new();
     let mut at_ns = first.at_ns;
     let mut pending: Vec<Event> = Vec::new();

@@ -136,7 +136,9 @@ impl ValueLog {
         if self.is_full(writer) {
             self.commit(writer)?;
         }
-        let (mut moved, mut bytes, mut next) = (Vec::new(), 0, None);
+        let mut moved = Vec::new();
+        let mut bytes = 0;
+        let mut next = None;
         // Readers do not wait for this lock, because nobody else can write.
         let contents = self.contents.read();
         for ((key, location), seen) in contents.locations.from(as_slice(from)).zip(1..) {

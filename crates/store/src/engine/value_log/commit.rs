@@ -108,7 +108,8 @@ impl ValueLog {
         // Freed after the lock is released.
         let committed = std::mem::take(&mut self.contents.write().pending);
         drop(committed);
-        (writer.pending_bytes, writer.pending_since) = (0, None);
+        writer.pending_bytes = 0;
+        writer.pending_since = None;
         self.keep_up(writer, &batch);
         checkpoint::keep_up(writer, &batch);
         writer.sled_bytes = self.with_index(|index| index.size())?.disk_bytes;

@@ -159,7 +159,8 @@ impl Locations {
             return ((0, 0), false);
         };
         let page = &self.pages[number];
-        let (mut low, mut high) = (0, page.entries.len());
+        let mut low = 0;
+        let mut high = page.entries.len();
         while low < high {
             let middle = low.midpoint(high);
             match page.key(middle).cmp(key) {

@@ -49,7 +49,8 @@ impl ValueLog {
             let Some((key, location)) = choose(&contents.locations) else {
                 return Ok(None);
             };
-            let (found, key) = (self.find(&contents, key, location)?, Bytes::copy_from_slice(key));
+            let found = self.find(&contents, key, location)?;
+            let key = Bytes::copy_from_slice(key);
             drop(contents);
             Ok(Some((key, found.read()?)))
         })

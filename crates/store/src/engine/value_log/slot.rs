@@ -127,7 +127,9 @@ impl Slot {
 
 fn decode_extent(mut input: &[u8]) -> Result<Extent, Damage> {
     let mut take = || u32::try_from(take_varint(&mut input)?).map_err(|_| Damage("an extent beyond 32 bits"));
-    let (file, offset, bytes) = (take()?, take()?, take()?);
+    let file = take()?;
+    let offset = take()?;
+    let bytes = take()?;
     if !input.is_empty() {
         return Err(Damage("an extent with trailing bytes"));
     }

@@ -69,7 +69,8 @@ struct Load<'a> {
 
 impl<'a> Load<'a> {
     async fn create(&mut self) -> Result<(), Failure> {
-        let (global, args) = (self.global, self.args);
+        let global = self.global;
+        let args = self.args;
         let connections = connect(global, args.conns).await?;
         let watchers = Watchers::start(global, args).await?;
         let count = args.pods - args.existing;
@@ -95,7 +96,8 @@ impl<'a> Load<'a> {
     }
 
     async fn update(&mut self) -> Result<(), Failure> {
-        let (global, args) = (self.global, self.args);
+        let global = self.global;
+        let args = self.args;
         let Some(known) = self.get().await? else {
             return Ok(());
         };
@@ -119,7 +121,8 @@ impl<'a> Load<'a> {
                 writes.clone().update(connection.clone(), own)
             });
         let bar = bar("update", duration.is_none().then_some(total));
-        let (mut lists, mut compactions) = (Results::new(), Results::new());
+        let mut lists = Results::new();
+        let mut compactions = Results::new();
         let reader = self.reader();
         let background = async {
             let listing = args
@@ -152,7 +155,8 @@ impl<'a> Load<'a> {
 
     /// The pods to update, or `None` if the load was interrupted.
     async fn get(&mut self) -> Result<Option<Vec<writes::Known>>, Failure> {
-        let (started, mut latencies) = (Instant::now(), Latencies::new());
+        let started = Instant::now();
+        let mut latencies = Latencies::new();
         let reader = self.reader();
         let known = self.stop.or(reader.working_set(&self.pods, &mut latencies)).await;
         let Some(known) = known.transpose()? else {
@@ -169,7 +173,8 @@ impl<'a> Load<'a> {
     }
 
     async fn list(&mut self) -> Result<(), Failure> {
-        let (started, mut pages) = (Instant::now(), Latencies::new());
+        let started = Instant::now();
+        let mut pages = Latencies::new();
         let bar = bar("list", Some(self.args.pods));
         let reader = self.reader();
         let listed = self
@@ -186,7 +191,8 @@ impl<'a> Load<'a> {
     async fn compact(&mut self) -> Result<(), Failure> {
         let reader = self.reader();
         let revision = reader.revision().await?;
-        let (started, mut latencies) = (Instant::now(), Latencies::new());
+        let started = Instant::now();
+        let mut latencies = Latencies::new();
         let compacted = self.stop.or(reader.compact(revision, true, &mut latencies)).await;
         if compacted.transpose()?.is_none() {
             return Ok(());

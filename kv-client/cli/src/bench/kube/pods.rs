@@ -65,7 +65,8 @@ impl Pods {
         for time in &sample.times {
             write_seconds(pod.time(time.age_s), &mut value[time.offset..][..SECONDS_BYTES]);
         }
-        let (namespace, name) = (&value[sample.namespace.clone()], &value[sample.name.clone()]);
+        let namespace = &value[sample.namespace.clone()];
+        let name = &value[sample.name.clone()];
         let key = [self.prefix.as_bytes(), namespace, b"/", name].concat();
         if self.is_random {
             Random::of([number, version]).fill(&mut value);
@@ -163,7 +164,8 @@ impl Random {
     fn uid(mut self, text: &mut [u8]) {
         let variant = HEX[8 + self.next() as usize % 4];
         self.spell(HEX, text);
-        (text[14], text[19]) = (b'4', variant);
+        text[14] = b'4';
+        text[19] = variant;
     }
 
     /// Numbers from 100 to 249, between the separators that the text has.
@@ -232,7 +234,8 @@ mod tests {
             let versions = (0..8).flat_map(|number| [pods.pod(number, 1).1, pods.pod(number, 2).1]);
             versions.collect::<Vec<_>>().concat()
         };
-        let (real, random) = (values(false), values(true));
+        let real = values(false);
+        let random = values(true);
         assert_eq!(real.len(), random.len());
         assert!(deflated_length(&real) < real.len() / 2);
         assert!(deflated_length(&random) >= random.len());

@@ -39,7 +39,8 @@ impl<'a> Reader<'a> {
         pods: &Pods,
         latencies: &mut Latencies,
     ) -> Result<Vec<Known>, Failure> {
-        let (all, count) = (self.args.pods, self.args.working_set.min(self.args.pods));
+        let all = self.args.pods;
+        let count = self.args.working_set.min(self.args.pods);
         let bar = bar("get", Some(count));
         let mut known = Vec::new();
         for first in (0..count).step_by(READS_PER_TXN as usize) {

@@ -174,7 +174,8 @@ pub(super) fn field<'a>(pod: &'a [u8], path: &[usize]) -> &'a [u8] {
     path.iter().fold(&pod[MAGIC.len()..], |mut message, number| {
         loop {
             // Pods have only varints, and fields with a length.
-            let (tag, length) = (varint(&mut message), varint(&mut message));
+            let tag = varint(&mut message);
+            let length = varint(&mut message);
             if tag & 7 == 2 {
                 let (content, rest) = message.split_at(length);
                 if tag >> 3 == *number {

@@ -157,7 +157,8 @@ impl WatchBody {
                 }
                 Some(encoded) if self.slice.is_empty() => {
                     let (slice, count) = self.encoder.encode(answer.view, &answer.events[encoded..]);
-                    (self.slice, self.encoded) = (slice, Some(encoded + count));
+                    self.slice = slice;
+                    self.encoded = Some(encoded + count);
                 }
                 Some(_) if self.slice.len() < SLICE_BYTES_MIN => {
                     copied.extend_from_slice(&std::mem::take(&mut self.slice));
@@ -177,7 +178,8 @@ impl WatchBody {
     fn drop_finished(&mut self) {
         if self.slice.is_empty() && self.encoded == Some(self.batch.answers[0].events.len()) {
             self.batch.answers.pop_front();
-            (self.slice, self.encoded) = (Bytes::new(), None);
+            self.slice = Bytes::new();
+            self.encoded = None;
         }
     }
 }

@@ -95,7 +95,8 @@ struct Run {
 impl Run {
     /// Encodes as many of the events as fit into a frame, and at least one.
     fn new(view: View, events: &[Arc<Event>]) -> Run {
-        let (mut ends, mut length) = (Vec::new(), 0);
+        let mut ends = Vec::new();
+        let mut length = 0;
         for event in events {
             let end = length + view.encoded_len(event);
             if length > 0 && end > SMALL_BYTES {
@@ -118,13 +119,15 @@ impl Run {
         let first = self.ends.binary_search_by_key(&events[0].at, |(at, _)| *at);
         let (before, rest) = self.ends.split_at(first.ok()?);
         let start = before.last().map_or(0, |(_, end)| *end);
-        let (mut count, mut end) = (0, start);
+        let mut count = 0;
+        let mut end = start;
         for (next, event) in rest.iter().zip(events) {
             // The size differs if the previous value was compacted before one of the two watches looked it up.
             if *next != (event.at, end + view.encoded_len(event)) {
                 break;
             }
-            (count, end) = (count + 1, next.1);
+            count = count + 1;
+            end = next.1;
         }
         // The end of a long run is taken however short it is, because the next run is likely to begin there.
         let is_long = count == rest.len() && self.bytes.len() >= SLICE_BYTES_MIN;

@@ -134,7 +134,8 @@ impl watch_server::Watch for WatchService {
         let needs_leader = needs_leader(request.metadata());
         let session = self.api.session(&request);
         let batches = serve(session, request.into_inner(), needs_leader).await?;
-        let (priority, next_message) = (self.api.node().hub().priority().clone(), NextMessage::default());
+        let priority = self.api.node().hub().priority().clone();
+        let next_message = NextMessage::default();
         let body = WatchBody::new(batches, self.encoder.clone(), priority, next_message.clone());
         let mut response = Response::new(futures::stream::empty());
         response

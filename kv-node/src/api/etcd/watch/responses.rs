@@ -84,7 +84,8 @@ impl Answering {
 
     /// How many of the events fit into one response: only whole revisions, and at least one.
     fn whole_revisions(&self, events: &[Arc<Event>]) -> usize {
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for revision in events.chunk_by(|a, b| a.at.main == b.at.main) {
             bytes += revision
                 .iter()
@@ -116,7 +117,8 @@ fn fragment(answer: Answer, bytes_max: usize, answers: &mut Vec<Answer>) {
     head.fragment = true;
     let blank_bytes = head.encoded_len();
     while events.peek().is_some() {
-        let (mut piece, mut bytes) = (Vec::new(), blank_bytes);
+        let mut piece = Vec::new();
+        let mut bytes = blank_bytes;
         while let Some(event) = events.next_if(|event| {
             bytes += view.encoded_len(event);
             piece.is_empty() || bytes < bytes_max

@@ -179,7 +179,8 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
 
     fn end(&mut self, status: Status) {
         self.call.end(status.code());
-        (self.ended, self.end) = (true, Some(status));
+        self.ended = true;
+        self.end = Some(status);
     }
 
     /// Answers a request for progress, if there is one and the watches have received all their events.

@@ -59,7 +59,8 @@ impl Pace {
 impl Bucket {
     fn new(writes: &Writes) -> Bucket {
         writes.calibrate();
-        let (now, rate) = (Instant::now(), Rate::new(writes.has_clients()));
+        let now = Instant::now();
+        let rate = Rate::new(writes.has_clients());
         Bucket {
             rate,
             credit: burst_bytes(rate),
@@ -126,8 +127,10 @@ mod tests {
 
     impl Machine {
         async fn with_client(bytes: usize, latency: impl Fn(u64) -> u32 + Send + 'static) -> Machine {
-            let (writes, pieces) = (Writes::default(), Arc::new(AtomicU64::new(0)));
-            let (pace, sent) = (Pace::new(writes.clone()), pieces.clone());
+            let writes = Writes::default();
+            let pieces = Arc::new(AtomicU64::new(0));
+            let pace = Pace::new(writes.clone());
+            let sent = pieces.clone();
             sleep(Duration::from_secs(1)).await;
             tokio::spawn(async move {
                 loop {
@@ -144,7 +147,8 @@ mod tests {
 
         /// Sends for this many seconds. Returns MiB per second.
         async fn send_for(&mut self, seconds: u64) -> u64 {
-            let (began, mut pieces) = (Instant::now(), 0);
+            let began = Instant::now();
+            let mut pieces = 0;
             while began.elapsed().as_secs() < seconds {
                 self.pace.pass(PIECE_BYTES).await;
                 self.pieces.fetch_add(1, Ordering::Relaxed);

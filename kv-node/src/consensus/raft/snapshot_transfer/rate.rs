@@ -109,7 +109,8 @@ mod tests {
     /// Runs a transfer for five minutes on a machine where `slow` of the writes are slow at a rate. Returns the mean rate and
     /// the share of slow writes after the first minute.
     fn settled(mut rate: Rate, fastest: f64, slow: impl Fn(f64) -> u64) -> (f64, f64) {
-        let (mut rates, mut slow_writes) = (0.0, 0);
+        let mut rates = 0.0;
+        let mut slow_writes = 0;
         for number in 0..1200 {
             let sent = rate.bytes_per_second().min(fastest);
             if number >= 240 {

@@ -201,10 +201,8 @@ impl Attempt<'_> {
                 let chunk = chunk.inspect_err(|error| tracing::error!(%error, "cannot read the snapshot"));
                 std::future::ready(chunk.ok())
             });
-        let (verification, bytes) = (
-            self.transfer.verification.clone(),
-            self.view.header().bytes_estimate,
-        );
+        let verification = self.transfer.verification.clone();
+        let bytes = self.view.header().bytes_estimate;
         let end = futures::stream::poll_fn(move |_| {
             verification.begin(bytes);
             Poll::Ready(None)

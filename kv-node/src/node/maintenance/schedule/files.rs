@@ -113,7 +113,8 @@ impl Files {
 
     /// Deletes all backups in the index but the `kept` latest ones, and returns the latest.
     pub(super) fn rotate(&self, kept: usize) -> io::Result<Option<Saved>> {
-        let (now, mut saved) = (SystemTime::now(), Vec::new());
+        let now = SystemTime::now();
+        let mut saved = Vec::new();
         for entry in self.own()? {
             let at = fs::metadata(self.dir.join(&entry.name))?.modified()?;
             // If the clock was set back, files from the future count as the oldest.
