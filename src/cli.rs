@@ -221,15 +221,16 @@ fn node_arguments(arguments: &[OsString], warnings: &mut Vec<String>) -> anyhow:
 fn parse_own(arguments: &[OsString], warnings: &mut Vec<String>) -> OwnCommand {
     let is_node = arguments.get(1).is_some_and(|command| command == NODE);
     warnings.extend(variables::unknown(&Own::command(), &command(), is_node));
-    let arguments = match is_node {
-        true => match node_arguments(arguments, warnings) {
+    let arguments = if is_node {
+        match node_arguments(arguments, warnings) {
             Ok(arguments) => arguments,
             Err(error) => {
                 usage::report(&command(), &Usage(error).into());
                 std::process::exit(usage::EXIT_CODE.into());
             }
-        },
-        false => arguments.to_vec(),
+        }
+    } else {
+        arguments.to_vec()
     };
     // A node needs its name as it is written, to find the directory that a release before 0.1.2 has named after it.
     let is_setting = |arg: &Arg| !(is_node && arg.get_id() == "name");

@@ -77,12 +77,13 @@ pub(crate) async fn list(WithClient { args, mut global }: WithClient<ProbeArgs>)
 }
 
 fn tables(listing: &Listing) -> String {
-    let mut text = match listing.services.is_empty() {
-        true => "no services are announced\n".to_owned(),
-        false => extension::table(
+    let mut text = if listing.services.is_empty() {
+        "no services are announced\n".to_owned()
+    } else {
+        extension::table(
             ["SERVICE", "INSTANCE", "ADDRESS", "PATHS", "HEALTH", "CHECK"],
             listing.services.iter().flat_map(rows),
-        ),
+        )
     };
     let row = |problem: &Problem, prefix| [problem.key.clone(), format!("{prefix}{}", problem.reason)];
     let rejected = listing.rejected.iter().map(|problem| row(problem, "rejected: "));

@@ -23,9 +23,10 @@ pub(crate) fn exit(command: &Command, error: &clap::Error) -> ! {
     // clap repeats what it refuses, which may be a key or a URL with a password.
     let text = error.to_string();
     let hidden = hide(&error.to_string());
-    match error.use_stderr() && hidden != text {
-        true => write_stderr(&format!("{}\n", hidden.trim_end())),
-        false => drop(error.print()),
+    if error.use_stderr() && hidden != text {
+        write_stderr(&format!("{}\n", hidden.trim_end()))
+    } else {
+        drop(error.print())
     }
     if error.use_stderr() {
         write_stderr(&origins(command, &text));

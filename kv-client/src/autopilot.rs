@@ -268,9 +268,10 @@ pub(crate) async fn begin(
     })?;
     let status = response.status();
     let response = response.map(Body::new);
-    match status.is_success() {
-        true => Ok(response),
-        false => Err(refusal(status, &whole(response.into_body()).await?)),
+    if status.is_success() {
+        Ok(response)
+    } else {
+        Err(refusal(status, &whole(response.into_body()).await?))
     }
 }
 

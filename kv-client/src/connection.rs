@@ -245,9 +245,10 @@ impl Connection {
             Ok(Err(reason)) => reason.to_string(),
             Err(_) => "the connection was closed".to_owned(),
         };
-        Err(DialError(match self.endpoint.is_tls() {
-            true => format!("TLS: {reason}"),
-            false => format!("{reason}{HTTPS_HINT}"),
+        Err(DialError(if self.endpoint.is_tls() {
+            format!("TLS: {reason}")
+        } else {
+            format!("{reason}{HTTPS_HINT}")
         }))
     }
 

@@ -296,9 +296,10 @@ mod tests {
             assert_eq!(health.state(after(t, 1500)), (State::HalfOpen, after(t, 1000)));
             assert!(health.admits(after(t, 1500)));
             assert!(!health.admits(after(t, 1500)), "one at a time");
-            match recovered {
-                true => health.succeeded(after(t, 1600)),
-                false => health.failed(FailureKind::Timeout, after(t, 1600)),
+            if recovered {
+                health.succeeded(after(t, 1600))
+            } else {
+                health.failed(FailureKind::Timeout, after(t, 1600))
             };
             assert_eq!(health.state(after(t, 1600)).0, state);
         }

@@ -152,10 +152,13 @@ impl Pool {
             "discovery limits the number of backends"
         );
         // Without the free places of the others: a single client may have half of them, and they could be all that are left.
-        let places = |backend: &Arc<Backend>| match backend.is_usable() {
-            true => backend.in_flight_max,
-            // These requests, such as watches, still count.
-            false => backend.in_flight(),
+        let places = |backend: &Arc<Backend>| {
+            if backend.is_usable() {
+                backend.in_flight_max
+            } else {
+                // These requests, such as watches, still count.
+                backend.in_flight()
+            }
         };
         // If none is usable, requests are sent to the others.
         if let Some(visitors) = &self.visitors

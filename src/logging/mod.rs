@@ -53,9 +53,10 @@ pub(crate) fn start(filter: Targets, flags: &LogArgs) -> io::Result<()> {
     let queue = Lines(QUEUE.get_or_init(|| queue), PATIENCE);
     // A failed write would be reported to standard error, with a panic if that fails, too.
     let lines = fmt::layer().with_writer(queue).log_internal_errors(false);
-    let lines = match log.is_json {
-        true => lines.event_format(json::Json).boxed(),
-        false => lines.fmt_fields(LogFields).with_ansi(log.is_terminal()).boxed(),
+    let lines = if log.is_json {
+        lines.event_format(json::Json).boxed()
+    } else {
+        lines.fmt_fields(LogFields).with_ansi(log.is_terminal()).boxed()
     };
     let limit = limit::Limit::default();
     tracing_subscriber::registry()

@@ -34,9 +34,12 @@ pub(super) fn code(word: &str) -> String {
 pub(super) fn paragraphs(plain: &str) -> Vec<String> {
     let paragraphs: Vec<_> = plain.trim().split_terminator("\n\n").collect();
     let groups = paragraphs.chunk_by(|one, next| is_laid_out(one) && is_laid_out(next));
-    let convert = |group: &[&str]| match is_laid_out(group[0]) {
-        true => block(&group.join("\n\n")),
-        false => text(group[0]),
+    let convert = |group: &[&str]| {
+        if is_laid_out(group[0]) {
+            block(&group.join("\n\n"))
+        } else {
+            text(group[0])
+        }
     };
     groups.map(convert).collect()
 }

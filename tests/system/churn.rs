@@ -101,9 +101,10 @@ impl Fleet {
         let voters = report.members.len() - learners;
         // A learner remains one only if the number of voters would become even, or there are already five.
         let all_vote = learners == 0 || voters == 5 || (learners == 1 && voters % 2 == 1);
-        match report.healthy && members == expected && all_vote {
-            true => Ok(()),
-            false => Err(format!("{report:?}, expected {expected:?}")),
+        if report.healthy && members == expected && all_vote {
+            Ok(())
+        } else {
+            Err(format!("{report:?}, expected {expected:?}"))
         }
     }
 

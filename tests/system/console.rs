@@ -589,9 +589,10 @@ async fn keys_can_be_browsed_and_changed() {
     eventually("the change", WITHIN, || async {
         let change = put("greeting".to_owned(), "once more".to_owned());
         client.put(change).await.unwrap();
-        match browser.run(is_listed).await == json!(true) {
-            true => Ok(()),
-            false => Err("the page does not show it".to_owned()),
+        if browser.run(is_listed).await == json!(true) {
+            Ok(())
+        } else {
+            Err("the page does not show it".to_owned())
         }
     })
     .await;
@@ -829,9 +830,10 @@ async fn only_administrators_see_who_loads_the_store() {
             ..PutRequest::default()
         };
         ada.put(request).await.unwrap();
-        match browser.run(is_listed).await == json!(true) {
-            true => Ok(()),
-            false => Err("the page does not show it".to_owned()),
+        if browser.run(is_listed).await == json!(true) {
+            Ok(())
+        } else {
+            Err("the page does not show it".to_owned())
         }
     })
     .await;

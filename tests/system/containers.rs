@@ -239,9 +239,10 @@ impl Project {
             let voters = list.members.iter().filter(|member| !member.is_learner);
             let mut names: Vec<&str> = voters.map(|member| member.name.as_str()).collect();
             names.sort_unstable();
-            match names == expected && list.members.len() == expected.len() {
-                true => Ok(()),
-                false => Err(format!("{names:?} of {}, not {expected:?}", list.members.len())),
+            if names == expected && list.members.len() == expected.len() {
+                Ok(())
+            } else {
+                Err(format!("{names:?} of {}, not {expected:?}", list.members.len()))
             }
         })
         .await;
@@ -313,9 +314,10 @@ impl Project {
                     hash: answer.hash,
                 });
             }
-            match hashes.iter().all(|hash| hash.revision == hashes[0].revision) {
-                true => Ok(hashes),
-                false => Err(format!("{hashes:?}")),
+            if hashes.iter().all(|hash| hash.revision == hashes[0].revision) {
+                Ok(hashes)
+            } else {
+                Err(format!("{hashes:?}"))
             }
         })
         .await
@@ -591,9 +593,10 @@ async fn answer(project: &Project, status: u16, path: &str, token: &str, body: O
         let response = response.map_err(|error| error.to_string())?;
         let found = response.status();
         let text = response.text().await.map_err(|error| error.to_string())?;
-        match found == status {
-            true => Ok(serde_json::from_str(&text).unwrap_or_default()),
-            false => Err(format!("{found}: {text}")),
+        if found == status {
+            Ok(serde_json::from_str(&text).unwrap_or_default())
+        } else {
+            Err(format!("{found}: {text}"))
         }
     })
     .await
@@ -619,9 +622,10 @@ async fn the_shop_sells_in_containers() {
     let path = format!("/orders/{}", order["order_id"].as_str().unwrap());
     eventually("the order is shipped", WITHIN, || async {
         let order = answer(&shop, 200, &path, token, None).await;
-        match order["status"] == "shipped" {
-            true => Ok(()),
-            false => Err(order.to_string()),
+        if order["status"] == "shipped" {
+            Ok(())
+        } else {
+            Err(order.to_string())
         }
     })
     .await;

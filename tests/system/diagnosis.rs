@@ -37,9 +37,10 @@ async fn check_exits_with(code: i32, endpoint: &str) {
 async fn says(parts: &[&str], text: impl AsyncFn() -> String) -> String {
     eventually(&format!("{parts:?}"), WITHIN, || async {
         let text = text().await;
-        match parts.iter().all(|part| text.contains(part)) {
-            true => Ok(text),
-            false => Err(text),
+        if parts.iter().all(|part| text.contains(part)) {
+            Ok(text)
+        } else {
+            Err(text)
         }
     })
     .await

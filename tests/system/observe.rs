@@ -105,9 +105,10 @@ impl Prometheus {
         eventually(expression, WITHIN, || async {
             let data = self.get("query", ("query", expression)).await?;
             let mut series = data["result"].as_array().into_iter().flatten();
-            match series.any(|series| series["value"][1].as_str().is_some_and(|value| value != "NaN")) {
-                true => Ok(()),
-                false => Err(data.to_string()),
+            if series.any(|series| series["value"][1].as_str().is_some_and(|value| value != "NaN")) {
+                Ok(())
+            } else {
+                Err(data.to_string())
             }
         })
         .await;
@@ -146,18 +147,20 @@ impl Prometheus {
         eventually(&format!("the alerts {expected:?}"), WITHIN, || async {
             let (at, alerts) = self.alerts().await?;
             let mut evaluations = evaluations.borrow_mut();
-            let is_wrong = match expected.is_empty() {
-                true => !alerts.is_empty(),
-                false => !alerts.is_superset(&expected),
+            let is_wrong = if expected.is_empty() {
+                !alerts.is_empty()
+            } else {
+                !alerts.is_superset(&expected)
             };
             if is_wrong {
                 evaluations.clear();
                 return Err(format!("{alerts:?}"));
             }
             evaluations.insert(at);
-            match evaluations.len() >= SETTLED_AFTER {
-                true => Ok(()),
-                false => Err("not settled".to_owned()),
+            if evaluations.len() >= SETTLED_AFTER {
+                Ok(())
+            } else {
+                Err("not settled".to_owned())
             }
         })
         .await;

@@ -123,9 +123,10 @@ impl Collector {
                 .read_to_end(&mut body)
                 .unwrap();
         }
-        let batch = match head.headers["content-type"] == "application/json" {
-            true => serde_json::from_slice(&body).unwrap(),
-            false => ExportTraceServiceRequest::decode(&body[..]).unwrap(),
+        let batch = if head.headers["content-type"] == "application/json" {
+            serde_json::from_slice(&body).unwrap()
+        } else {
+            ExportTraceServiceRequest::decode(&body[..]).unwrap()
         };
         self.keep(&head.headers, batch);
         Response::default()

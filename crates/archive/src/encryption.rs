@@ -173,11 +173,12 @@ impl Identities {
 
     /// Fails if there is no key at all.
     pub(crate) fn check(&self) -> Result<(), ArchiveError> {
-        match self.0.is_empty() {
-            true => Err(ArchiveError::Key(
+        if self.0.is_empty() {
+            Err(ArchiveError::Key(
                 "the data are encrypted, and no private key was given".to_owned(),
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 

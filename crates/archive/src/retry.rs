@@ -108,10 +108,11 @@ impl Observer {
         if !matches!(status, StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT) {
             self.is_reached.store(true, Ordering::Relaxed);
         }
-        let is_permanent = match is_transient_status(status) {
-            true => !self.may_retry(&format!("the object store answers {status}")),
+        let is_permanent = if is_transient_status(status) {
+            !self.may_retry(&format!("the object store answers {status}"))
+        } else {
             // The library would retry any 5xx.
-            false => status.is_server_error(),
+            status.is_server_error()
         };
         if !is_permanent {
             return Ok(response);
@@ -129,9 +130,10 @@ impl Observer {
         // The library adds this prefix again.
         let cause = with_causes(&error).trim_start_matches("HTTP error: ").to_owned();
         let lost = format!("{CONNECTION_LOST}: {cause}");
-        match self.may_retry(&lost) {
-            true => HttpError::new(error.kind(), Described(lost)),
-            false => permanent(cause),
+        if self.may_retry(&lost) {
+            HttpError::new(error.kind(), Described(lost))
+        } else {
+            permanent(cause)
         }
     }
 

@@ -149,12 +149,12 @@ impl Archive {
     /// [`ArchiveError::Key`] without the right key.
     pub fn unpack(&self, segment: &Segment) -> Result<Changes, ArchiveError> {
         let mut decrypted = Vec::new();
-        let packed = match segment.header.is_encrypted {
-            true => self
-                .identities
+        let packed = if segment.header.is_encrypted {
+            self.identities
                 .decrypt(&segment.payload[..], &mut decrypted)
-                .map(|()| &decrypted[..])?,
-            false => &segment.payload[..],
+                .map(|()| &decrypted[..])?
+        } else {
+            &segment.payload[..]
         };
         let changes = zstd::stream::decode_all(packed)
             .ok()

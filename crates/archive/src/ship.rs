@@ -240,9 +240,10 @@ impl Shipper {
     }
 
     fn check_encryption(&self, cluster: &impl Cluster, is_encrypted: bool) -> Result<(), ArchiveError> {
-        match is_encrypted && self.archive.recipients.is_empty() && !cluster.may_stop_encrypting() {
-            true => Err(ArchiveError::Key(NOT_ENCRYPTING.to_owned())),
-            false => Ok(()),
+        if is_encrypted && self.archive.recipients.is_empty() && !cluster.may_stop_encrypting() {
+            Err(ArchiveError::Key(NOT_ENCRYPTING.to_owned()))
+        } else {
+            Ok(())
         }
     }
 

@@ -91,9 +91,10 @@ struct StoredRole {
 /// If the file cannot be changed.
 pub fn remove_hash(file: &File) -> io::Result<()> {
     let length = file.metadata()?.len();
-    match has_hash(length) {
-        true => file.set_len(length - HASH_BYTES as u64),
-        false => Ok(()),
+    if has_hash(length) {
+        file.set_len(length - HASH_BYTES as u64)
+    } else {
+        Ok(())
     }
 }
 

@@ -72,10 +72,11 @@ fn last_entry(mut file: Bytes) -> Option<u64> {
         if record.kind == ENTRY
             && let Ok(entry) = Entry::decode(record.data)
         {
-            last = match entry.kind == 0 && !entry.data.is_empty() {
-                true => Some(entry.index),
+            last = if entry.kind == 0 && !entry.data.is_empty() {
+                Some(entry.index)
+            } else {
                 // It may replace later entries.
-                false => last.map(|last: u64| last.min(entry.index.saturating_sub(1))),
+                last.map(|last: u64| last.min(entry.index.saturating_sub(1)))
             };
         }
         file = file.split_off(next);

@@ -474,9 +474,10 @@ fn coverage(faults: &[Injected], history: &[Record], interrupted: bool) -> Check
         Some(why) => Verdict::Undecided { why },
         None => Verdict::Ok,
     };
-    let what = match interrupted {
-        true => "there was enough load during every fault until the run was interrupted",
-        false => "there was enough load during every fault",
+    let what = if interrupted {
+        "there was enough load during every fault until the run was interrupted"
+    } else {
+        "there was enough load during every fault"
     };
     Check {
         checker: what.to_owned(),

@@ -388,9 +388,10 @@ async fn move_clock(
 
 impl fmt::Display for Victim {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.leads {
-            true => write!(f, "{} (leader)", self.node),
-            false => f.write_str(&self.node),
+        if self.leads {
+            write!(f, "{} (leader)", self.node)
+        } else {
+            f.write_str(&self.node)
         }
     }
 }

@@ -98,9 +98,12 @@ impl Restore {
 
 impl fmt::Display for Restore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let disk = |node: &String| match self.emptied.as_ref() == Some(node) {
-            true => format!("{node} with an empty disk"),
-            false => format!("{node} with an earlier copy of its disk"),
+        let disk = |node: &String| {
+            if self.emptied.as_ref() == Some(node) {
+                format!("{node} with an empty disk")
+            } else {
+                format!("{node} with an earlier copy of its disk")
+            }
         };
         let disks: Vec<String> = self.order.iter().map(disk).collect();
         write!(

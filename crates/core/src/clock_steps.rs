@@ -32,9 +32,10 @@ impl ClockStep {
     }
 
     fn contradicts(&self, (revision, unix_ms): Stamp, now_ms: u64) -> bool {
-        match revision < self.revision {
-            true => unix_ms > self.to_ms.saturating_add(DISORDER_MS),
-            false => !self.was_correction(now_ms) && unix_ms.saturating_add(DISORDER_MS) < self.from_ms,
+        if revision < self.revision {
+            unix_ms > self.to_ms.saturating_add(DISORDER_MS)
+        } else {
+            !self.was_correction(now_ms) && unix_ms.saturating_add(DISORDER_MS) < self.from_ms
         }
     }
 }

@@ -33,9 +33,10 @@ impl Selector {
         }
         let start = self.text.slice_ref(self.literals().next().unwrap_or_default());
         let end = prefix_end(&start);
-        match start.is_empty() {
-            true => (Bytes::from_static(&[0]), end),
-            false => (start, end),
+        if start.is_empty() {
+            (Bytes::from_static(&[0]), end)
+        } else {
+            (start, end)
         }
     }
 

@@ -27,9 +27,10 @@ pub fn read_from(input: impl Read, bytes_max: usize) -> io::Result<Vec<u8>> {
     input
         .take((bytes_max as u64).saturating_add(1))
         .read_to_end(&mut bytes)?;
-    match bytes.len() > bytes_max {
-        true => Err(too_large("it is larger", bytes_max)),
-        false => Ok(bytes),
+    if bytes.len() > bytes_max {
+        Err(too_large("it is larger", bytes_max))
+    } else {
+        Ok(bytes)
     }
 }
 
@@ -84,9 +85,10 @@ pub fn read_line(input: &mut impl BufRead, bytes_max: usize) -> io::Result<Optio
     if line.pop_if(|byte| *byte == b'\n').is_some() {
         line.pop_if(|byte| *byte == b'\r');
     }
-    match line.len() > bytes_max {
-        true => Err(too_large("a line is longer", bytes_max)),
-        false => Ok(Some(line)),
+    if line.len() > bytes_max {
+        Err(too_large("a line is longer", bytes_max))
+    } else {
+        Ok(Some(line))
     }
 }
 

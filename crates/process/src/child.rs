@@ -232,9 +232,10 @@ pub fn terminate(child: &Child, group: bool) {
     // Without an ID, it has ended, and been waited for.
     if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
         // Fails only if it has ended.
-        let _ = match group {
-            true => kill_process_group(pid, Signal::TERM),
-            false => kill_process(pid, Signal::TERM),
+        let _ = if group {
+            kill_process_group(pid, Signal::TERM)
+        } else {
+            kill_process(pid, Signal::TERM)
         };
     }
 }

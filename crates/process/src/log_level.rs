@@ -60,9 +60,10 @@ pub fn normalize(written: &str, default: LevelFilter, warn: &mut dyn FnMut(Strin
         }
     }
     if !has_level {
-        let others = match has_modules {
-            true => default.min(LevelFilter::WARN),
-            false => default,
+        let others = if has_modules {
+            default.min(LevelFilter::WARN)
+        } else {
+            default
         };
         directives.push(others.to_string());
     }

@@ -20,9 +20,10 @@ pub fn ungrouped(text: &str) -> Cow<'_, str> {
         };
         has_length && group.bytes().all(|byte| byte.is_ascii_digit())
     });
-    match is_grouped {
-        true => text.replace(separator, "").into(),
-        false => text.into(),
+    if is_grouped {
+        text.replace(separator, "").into()
+    } else {
+        text.into()
     }
 }
 

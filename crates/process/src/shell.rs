@@ -36,9 +36,10 @@ fn printed(bytes: &[u8]) -> String {
     let mut format = String::new();
     for chunk in bytes[..bytes.len() - newlines].utf8_chunks() {
         for c in chunk.valid().chars() {
-            match is_hidden(c) || r#"'"\%!"#.contains(c) || (c == '-' && format.is_empty()) {
-                true => format += &octal(c.to_string().as_bytes()),
-                false => format.push(c),
+            if is_hidden(c) || r#"'"\%!"#.contains(c) || (c == '-' && format.is_empty()) {
+                format += &octal(c.to_string().as_bytes());
+            } else {
+                format.push(c)
             }
         }
         format += &octal(chunk.invalid());

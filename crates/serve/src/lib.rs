@@ -299,9 +299,10 @@ impl Port {
         let Some(stream) = self.stop.run_until_cancelled(sniff(stream)).await.transpose()? else {
             return Ok(());
         };
-        match stream.is_http2 {
-            true => self.speak_http2(stream, connection, service).await,
-            false => self.speak_http1(stream, connection, service).await,
+        if stream.is_http2 {
+            self.speak_http2(stream, connection, service).await
+        } else {
+            self.speak_http1(stream, connection, service).await
         }
     }
 

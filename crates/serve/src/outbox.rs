@@ -87,9 +87,10 @@ impl Turn {
             // Register before the next check, so that an end after it wakes the connection.
             self.connection.register(context.waker());
         }
-        match self.is_running.load(SeqCst) {
-            true => Poll::Pending,
-            false => Poll::Ready(()),
+        if self.is_running.load(SeqCst) {
+            Poll::Pending
+        } else {
+            Poll::Ready(())
         }
     }
 }

@@ -195,9 +195,10 @@ impl Meta {
             entries: take_varint(&mut input)?,
             sum: take_u64(&mut input)?,
         };
-        let (saved, blocks) = match flags & 4 != 0 {
-            true => (Some(take_saved(&mut input)?), BlockTally(take_u64(&mut input)?)),
-            false => (None, BlockTally::default()),
+        let (saved, blocks) = if flags & 4 != 0 {
+            (Some(take_saved(&mut input)?), BlockTally(take_u64(&mut input)?))
+        } else {
+            (None, BlockTally::default())
         };
         let raft = payload.slice(payload.len() - input.len()..);
         Ok(Meta {

@@ -132,9 +132,10 @@ impl Times {
             return Ok(Ok(found));
         };
         let first = last_of(&find(step.to_ms.saturating_sub(1))?).min(last);
-        let end = match step.was_correction(now_ms) {
-            true => step.revision - 1,
-            false => last_of(&find(step.from_ms)?),
+        let end = if step.was_correction(now_ms) {
+            step.revision - 1
+        } else {
+            last_of(&find(step.from_ms)?)
         };
         let revisions = first..=end.max(last);
         Ok(Err(AmbiguousTime { step, revisions }))

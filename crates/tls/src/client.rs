@@ -164,12 +164,13 @@ impl ClientTls {
         };
         let handshake = UNKNOWN_ISSUER.scope(RefCell::default(), async {
             let connected = TlsConnector::from(config.clone()).connect(name, stream).await;
-            connected.map_err(|error| match is_tls(&error) {
-                true => {
+            connected.map_err(|error| {
+                if is_tls(&error) {
                     let issuer = UNKNOWN_ISSUER.with(RefCell::take).map(|name| of_issuer(&name));
                     io::Error::other(format!("TLS: {}{}", explain(&error), issuer.unwrap_or_default()))
+                } else {
+                    io::Error::new(error.kind(), explain(&error))
                 }
-                false => io::Error::new(error.kind(), explain(&error)),
             })
         });
         match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {

@@ -57,9 +57,12 @@ impl AsyncRead for Stream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let read = ready!(inner!(self, inner => inner.poll_read(cx, buf)));
         // A server that rejects our certificate says so after the handshake. HTTP/2 only passes on the text of an error.
-        Poll::Ready(read.map_err(|error| match is_tls(&error) {
-            true => io::Error::new(error.kind(), explain(&error)),
-            false => error,
+        Poll::Ready(read.map_err(|error| {
+            if is_tls(&error) {
+                io::Error::new(error.kind(), explain(&error))
+            } else {
+                error
+            }
         }))
     }
 }

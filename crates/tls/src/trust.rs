@@ -290,9 +290,10 @@ fn check_itself(certificate: &CertificateDer<'_>, now: UnixTime, purpose: Purpos
         Purpose::Server => usage.value.any || usage.value.server_auth,
         Purpose::Client => usage.value.any || usage.value.client_auth,
     });
-    match is_allowed {
-        true => Ok(()),
-        false => Err(CertificateError::InvalidPurpose.into()),
+    if is_allowed {
+        Ok(())
+    } else {
+        Err(CertificateError::InvalidPurpose.into())
     }
 }
 

@@ -56,9 +56,10 @@ fn hunks(old: &[String], new: &[String]) -> String {
         }
         for (tag, lines) in hunk.iter().flat_map(|edit| edit.iter_slices(old, new)) {
             for line in lines {
-                match out.len() < DIFF_BYTES_MAX {
-                    true => out += &format!("{tag} {}\n", lines::shown(line)),
-                    false => left_out += usize::from(tag != ChangeTag::Equal),
+                if out.len() < DIFF_BYTES_MAX {
+                    out += &format!("{tag} {}\n", lines::shown(line));
+                } else {
+                    left_out += usize::from(tag != ChangeTag::Equal);
                 }
             }
         }

@@ -145,9 +145,10 @@ impl Object<'_> {
 
 fn named(kind: &str, namespace: &str, name: &str, labels: Vec<String>) -> String {
     let slash = if namespace.is_empty() { "" } else { "/" };
-    match labels.is_empty() {
-        true => format!("{kind} {namespace}{slash}{name}"),
-        false => format!("{kind} {namespace}{slash}{name} ({})", labels.join(", ")),
+    if labels.is_empty() {
+        format!("{kind} {namespace}{slash}{name}")
+    } else {
+        format!("{kind} {namespace}{slash}{name} ({})", labels.join(", "))
     }
 }
 

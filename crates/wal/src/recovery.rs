@@ -340,9 +340,10 @@ fn walk(
                     return Err(damaged(tail.end, &reason));
                 }
                 tail.behind_end = behind.nonzero_end;
-                tail.is_torn = match header.is_recycled {
-                    true => behind.has_records || !behind.begins_with_zeros,
-                    false => behind.nonzero_end > tail.end,
+                tail.is_torn = if header.is_recycled {
+                    behind.has_records || !behind.begins_with_zeros
+                } else {
+                    behind.nonzero_end > tail.end
                 };
                 break;
             }

@@ -130,9 +130,10 @@ async fn knows_what_is_overdue(library: &Library, answers: &[Value]) {
     for loan in loans {
         let due_at: DateTime<Utc> = loan["due_at"].as_str().unwrap().parse().unwrap();
         let mut listed = overdue.as_array().unwrap().iter();
-        match listed.any(|listed| listed["loan_id"] == loan["loan_id"] && listed["overdue"] == true) {
-            true => assert!(due_at <= after, "{loan} is not overdue"),
-            false => assert!(due_at > before, "{loan} is overdue"),
+        if listed.any(|listed| listed["loan_id"] == loan["loan_id"] && listed["overdue"] == true) {
+            assert!(due_at <= after, "{loan} is not overdue")
+        } else {
+            assert!(due_at > before, "{loan} is overdue")
         }
     }
 }

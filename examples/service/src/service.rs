@@ -153,9 +153,10 @@ impl Service {
 
     /// The name on the balancer's page, such as `storefront-1`. The host of a container is only a number.
     fn instance_name(&self) -> String {
-        match self.host.contains(self.name) {
-            true => self.host.clone(),
-            false => format!("{}-{}", self.name, self.host),
+        if self.host.contains(self.name) {
+            self.host.clone()
+        } else {
+            format!("{}-{}", self.name, self.host)
         }
     }
 
@@ -240,9 +241,10 @@ impl Service {
 
 /// Kubernetes stops an old instance once its replacement is ready, so that must have read its documents by then.
 async fn readiness(State(loading): State<TaskTracker>) -> (StatusCode, &'static str) {
-    match loading.is_empty() {
-        true => (StatusCode::OK, "ok\n"),
-        false => (StatusCode::SERVICE_UNAVAILABLE, "reading from the store\n"),
+    if loading.is_empty() {
+        (StatusCode::OK, "ok\n")
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, "reading from the store\n")
     }
 }
 

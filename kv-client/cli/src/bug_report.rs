@@ -73,12 +73,13 @@ impl Session {
             return Err(error.clone().into());
         }
         let missing: BTreeSet<String> = self::unheard(&views).map(|(name, _)| name).collect();
-        let missing = match missing.is_empty() {
-            true => String::new(),
-            false => format!(
+        let missing = if missing.is_empty() {
+            String::new()
+        } else {
+            format!(
                 "; none from {}",
                 kv_process::words::list(&Vec::from_iter(missing))
-            ),
+            )
         };
         let line = format!(
             "saved diagnostics from {} in {}{missing}",

@@ -60,9 +60,10 @@ impl Session {
     async fn read(&self, range: &RangeArgs, extra: GetExtra) -> Result<RangeResponse, Failure> {
         let request = extra.revisions.filter(range.request());
         let request = request.map_err(|why| Failure::usage(why, "swap them, or omit one"))?;
-        let answer = match extra.stream {
-            true => range_streamed(&self.client, request).await,
-            false => self.client.range(request).await,
+        let answer = if extra.stream {
+            range_streamed(&self.client, request).await
+        } else {
+            self.client.range(request).await
         };
         let mut answer = answer.map_err(|error| unread(error, range.consistency))?;
         for kv in answer.kvs.iter_mut().filter(|_| extra.decode) {

@@ -481,8 +481,9 @@ fn start_flags(name: &str, added: &Member, members: &[Member]) -> String {
 
 /// A line that sets a variable: in double quotes as in etcdctl, unless a shell would change the value there.
 fn variable(name: &str, value: &str) -> String {
-    match value.contains(|c| shell::is_hidden(c) || "\"$`\\!".contains(c)) {
-        true => format!("{name}={}\n", shell::word(value)),
-        false => format!("{name}=\"{value}\"\n"),
+    if value.contains(|c| shell::is_hidden(c) || "\"$`\\!".contains(c)) {
+        format!("{name}={}\n", shell::word(value))
+    } else {
+        format!("{name}=\"{value}\"\n")
     }
 }

@@ -138,9 +138,10 @@ impl Migration {
         let client = global.connect(config.clone())?;
         let standby = client.standby().await.map_err(|error| {
             let failure = of_new_cluster(error);
-            match args.abandon {
-                true => Failure::new(failure.exit, failure.what, NEW_CLUSTER_LOST),
-                false => failure,
+            if args.abandon {
+                Failure::new(failure.exit, failure.what, NEW_CLUSTER_LOST)
+            } else {
+                failure
             }
         })?;
         let mut migration = Migration {

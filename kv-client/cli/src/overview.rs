@@ -33,12 +33,13 @@ impl Session {
         // These are etcdctl's forms of its own status.
         if matches!(self.write_out, Some(WriteOut::Fields | WriteOut::Protobuf)) {
             let hint = "use -w table, simple or json";
-            return match is_check {
-                true => Err(Failure::usage(
+            return if is_check {
+                Err(Failure::usage(
                     "--check does not support this output format",
                     hint,
-                )),
-                false => self.status(args, WriteOut::Table).await,
+                ))
+            } else {
+                self.status(args, WriteOut::Table).await
             };
         }
         let shown = match self.show_cluster().await {
@@ -129,9 +130,10 @@ fn severity<'a>(cluster: &Cluster, findings: impl Iterator<Item = &'a Finding>) 
         return CRITICAL;
     }
     let are_healthy = cluster.members.iter().all(|member| member.health == "healthy");
-    match severities.is_empty() && are_healthy && cluster.failure_tolerance.is_some() {
-        true => Exit::Ok,
-        false => WARNING,
+    if severities.is_empty() && are_healthy && cluster.failure_tolerance.is_some() {
+        Exit::Ok
+    } else {
+        WARNING
     }
 }
 

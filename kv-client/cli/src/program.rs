@@ -85,10 +85,11 @@ impl Program {
         let group = as_group.then(|| Group::of(&child));
         let status = loop {
             let asked = async {
-                match as_group {
-                    true => interrupts.next().await,
+                if as_group {
+                    interrupts.next().await
+                } else {
                     // Ctrl-C in the terminal reaches the program itself.
-                    false => interrupts.terminated().await,
+                    interrupts.terminated().await
                 }
             };
             tokio::select! {

@@ -38,9 +38,10 @@ pub(super) type Execute = fn(Cli) -> LocalBoxFuture<'static, Exit>;
 /// Reads and runs commands until the end of the input.
 pub(super) async fn run(global: &Global, execute: Execute) -> Outcome {
     let commands = Commands::new(own_flags(std::env::args_os().skip(1)));
-    match std::io::stdin().is_terminal() {
-        true => prompt(&commands, global, execute).await,
-        false => script(&commands, global, execute).await,
+    if std::io::stdin().is_terminal() {
+        prompt(&commands, global, execute).await
+    } else {
+        script(&commands, global, execute).await
     }
 }
 

@@ -170,9 +170,10 @@ impl Right {
             let is_plain = bytes
                 .iter()
                 .all(|byte| byte.is_ascii_alphanumeric() || b"/._:-".contains(byte));
-            match is_plain && !bytes.starts_with(b"-") {
-                true => String::from_utf8_lossy(bytes).into_owned(),
-                false => instead.to_owned(),
+            if is_plain && !bytes.starts_with(b"-") {
+                String::from_utf8_lossy(bytes).into_owned()
+            } else {
+                instead.to_owned()
             }
         };
         let key = word(&self.key, "KEY");

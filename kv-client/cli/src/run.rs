@@ -41,9 +41,10 @@ impl Cli {
     /// What to log unless `RUST_LOG` is set.
     #[must_use]
     pub fn log_level(&self) -> LevelFilter {
-        match self.global.debug {
-            true => LevelFilter::DEBUG,
-            false => LevelFilter::ERROR,
+        if self.global.debug {
+            LevelFilter::DEBUG
+        } else {
+            LevelFilter::ERROR
         }
     }
 }

@@ -90,9 +90,10 @@ impl Session {
                 confirm("Promote? [y/N] ", "nothing was changed; pass --yes")?;
             }
         }
-        let promotion = match force {
-            true => Promotion::Forced,
-            false => Promotion::Planned(u64::from(rand::random::<u32>()) + 1),
+        let promotion = if *force {
+            Promotion::Forced
+        } else {
+            Promotion::Planned(u64::from(rand::random::<u32>()) + 1)
         };
         let after = self.promote(promotion).await?;
         if after.source.is_some() {

@@ -126,9 +126,10 @@ impl TransportArgs {
     }
 
     fn secured(&self, endpoint: &str) -> String {
-        match self.insecure_transport == Some(false) && !endpoint.contains("://") {
-            true => format!("https://{endpoint}"),
-            false => endpoint.to_owned(),
+        if self.insecure_transport == Some(false) && !endpoint.contains("://") {
+            format!("https://{endpoint}")
+        } else {
+            endpoint.to_owned()
         }
     }
 

@@ -15,9 +15,12 @@ pub(crate) fn bytes_parser() -> impl TypedValueParser<Value = Bytes> {
 
 /// Like [`bytes_parser`], for the end of a range.
 pub(crate) fn range_end_parser() -> impl TypedValueParser<Value = Bytes> {
-    bytes_parser().try_map(|end| match is_typeset_flag(&end) {
-        true => Err("this looks like a flag with a typographic dash: write it with two hyphens"),
-        false => Ok(end),
+    bytes_parser().try_map(|end| {
+        if is_typeset_flag(&end) {
+            Err("this looks like a flag with a typographic dash: write it with two hyphens")
+        } else {
+            Ok(end)
+        }
     })
 }
 

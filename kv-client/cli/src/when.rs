@@ -114,13 +114,14 @@ impl Session {
             .iter()
             .map(|endpoint| Box::pin(self.client.status(endpoint)));
         let header = futures::future::select_ok(asked).await?.0.header;
-        match header.is_some_and(|header| revision - header.revision > LAG_REVISIONS_MAX) {
-            true => Err(Failure::new(
+        if header.is_some_and(|header| revision - header.revision > LAG_REVISIONS_MAX) {
+            Err(Failure::new(
                 Exit::Other,
                 why,
                 "a number without @ or a unit is a revision",
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 }

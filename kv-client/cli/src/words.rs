@@ -91,9 +91,10 @@ pub(super) fn split(line: &str, is_space: fn(char) -> bool) -> Result<Words, Wor
 /// The length of `--name=` at the beginning of a text, or 0.
 fn flag_length(text: &str) -> usize {
     let after_name = text.trim_start_matches(|c: char| c.is_ascii_lowercase() || c == '-');
-    match text.starts_with("--") && after_name.starts_with('=') {
-        true => text.len() - after_name.len() + 1,
-        false => 0,
+    if text.starts_with("--") && after_name.starts_with('=') {
+        text.len() - after_name.len() + 1
+    } else {
+        0
     }
 }
 

@@ -162,9 +162,10 @@ impl Api {
 
     /// Fails on a standby, whose source may have newer data. The node must have caught up with its leader.
     pub(super) fn require_primary(&self) -> Result<(), ApiError> {
-        match self.0.node.is_standby() || self.0.node.awaits_source() {
-            true => Err(ApiError::not_promoted()),
-            false => Ok(()),
+        if self.0.node.is_standby() || self.0.node.awaits_source() {
+            Err(ApiError::not_promoted())
+        } else {
+            Ok(())
         }
     }
 
@@ -174,9 +175,10 @@ impl Api {
         if !self.0.node.is_led().await {
             return Err(ReadBarrierError::NoLeader.into());
         }
-        match self.0.node.is_superseded() {
-            true => Err(ApiError::not_promoted()),
-            false => Ok(()),
+        if self.0.node.is_superseded() {
+            Err(ApiError::not_promoted())
+        } else {
+            Ok(())
         }
     }
 

@@ -92,9 +92,10 @@ async fn allowed(session: Session) -> Result<Session, Response> {
 /// The part of a report that the caller may see: names of keys are for administrators.
 async fn shown(session: &Session) -> fn(ReportJson) -> Bytes {
     // A member that has just joined gets reports of the others before it knows that authentication is enabled.
-    match session.node().is_current() && session.check(Asked::Admin).await.is_ok() {
-        true => |report| report.whole,
-        false => |report| report.public,
+    if session.node().is_current() && session.check(Asked::Admin).await.is_ok() {
+        |report| report.whole
+    } else {
+        |report| report.public
     }
 }
 
@@ -114,14 +115,15 @@ async fn lead(
         line.outcome = "allowed";
         line.detail = Some(format!("member {member:x}"));
     });
-    match cluster.overview.lead(member).await {
-        true => StatusCode::NO_CONTENT.into_response(),
-        false => Problem::new(
+    if cluster.overview.lead(member).await {
+        StatusCode::NO_CONTENT.into_response()
+    } else {
+        Problem::new(
             StatusCode::CONFLICT,
             "not_transferred",
             "the member is not the leader yet: only a voter that has caught up can take over, which may take a few seconds",
         )
-        .into_response(),
+        .into_response()
     }
 }
 

@@ -83,9 +83,10 @@ async fn named(State(policy): State<HeaderValue>, Path(name): Path<String>, head
 async fn root(request: http::Request<axum::body::Body>) -> Response {
     let accept = request.headers().get(header::ACCEPT);
     let is_page = accept.is_some_and(|accept| accept.as_bytes().starts_with(b"text/html"));
-    match is_page {
-        true => Redirect::temporary("/console/").into_response(),
-        false => probes::not_found(request).await,
+    if is_page {
+        Redirect::temporary("/console/").into_response()
+    } else {
+        probes::not_found(request).await
     }
 }
 

@@ -29,9 +29,10 @@ async fn state(api: &Api, service: &str) -> ServingStatus {
         return ServingStatus::ServiceUnknown;
     }
     let checks = probes::live(api).await;
-    match checks.iter().all(|check| check.failure.is_none()) {
-        true => ServingStatus::Serving,
-        false => ServingStatus::NotServing,
+    if checks.iter().all(|check| check.failure.is_none()) {
+        ServingStatus::Serving
+    } else {
+        ServingStatus::NotServing
     }
 }
 

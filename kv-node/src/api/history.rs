@@ -271,8 +271,9 @@ async fn unmistaken(session: &Session, revision: i64) -> Result<i64, Problem> {
     session.allow_as("revision", kv_core::Request::User).await?;
     session.barrier().await?;
     // A watch may begin with the next revision.
-    match revision > session.node().store().revision() + 1 {
-        true => Err(Problem::bad_request("bad_query", why)),
-        false => Ok(revision),
+    if revision > session.node().store().revision() + 1 {
+        Err(Problem::bad_request("bad_query", why))
+    } else {
+        Ok(revision)
     }
 }

@@ -380,9 +380,10 @@ impl Args {
     /// because it is verbose at that level.
     pub fn log_filter(&self) -> String {
         let filter = log_level::normalize(&self.log_level, LevelFilter::INFO, &mut drop);
-        match filter.split(',').any(|level| level == "info") && !filter.contains('=') {
-            true => format!("{filter},openraft=error"),
-            false => filter,
+        if filter.split(',').any(|level| level == "info") && !filter.contains('=') {
+            format!("{filter},openraft=error")
+        } else {
+            filter
         }
     }
 
@@ -564,9 +565,10 @@ impl Args {
                 stale: Vec::new(),
             })
         };
-        let default_name = match self.initial_cluster.is_empty() {
-            true => &host,
-            false => remembered::DEFAULT_NAME,
+        let default_name = if self.initial_cluster.is_empty() {
+            &host
+        } else {
+            remembered::DEFAULT_NAME
         };
         let name = self.name.as_deref().map(clean).filter(|name| !name.is_empty());
         if let Some(warning) = name.and_then(|name| doubts("--name", name)) {

@@ -126,9 +126,10 @@ impl ReadIndex {
     pub(crate) async fn barrier(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
         self.audience.note();
         let asked = Instant::now();
-        let index = match self.leadership.is_isolated() {
-            true => Err(ReadBarrierError::NoLeader),
-            false => self.confirmed(self.enqueue()?, deadline).await,
+        let index = if self.leadership.is_isolated() {
+            Err(ReadBarrierError::NoLeader)
+        } else {
+            self.confirmed(self.enqueue()?, deadline).await
         };
         if index.is_err() || asked.elapsed() > SLOW_AFTER {
             metrics::late_read_index(index.is_err());
@@ -211,9 +212,10 @@ impl ReadIndex {
     /// See [`ReadBarrierError`].
     pub(crate) async fn since_start(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
         self.audience.note();
-        match self.is_current() {
-            true => Ok(()),
-            false => self.barrier(deadline).await,
+        if self.is_current() {
+            Ok(())
+        } else {
+            self.barrier(deadline).await
         }
     }
 

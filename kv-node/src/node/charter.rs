@@ -99,12 +99,13 @@ impl Node {
         amend: impl FnOnce(&mut Charter),
     ) -> Result<(), NotApplied> {
         let command = own(change);
-        let logged = match self.may_amend() {
-            true => LogCommand::Amend(self.charter().amended(Some(command), amend)),
-            false => LogCommand::Copy {
+        let logged = if self.may_amend() {
+            LogCommand::Amend(self.charter().amended(Some(command), amend))
+        } else {
+            LogCommand::Copy {
                 command,
                 authors: Vec::new(),
-            },
+            }
         };
         self.apply_in_term(term, &logged).await
     }
@@ -117,12 +118,13 @@ impl Node {
         fence: Source,
     ) -> Result<(), NotApplied> {
         let command = own(StandbyChange::redirect(fence));
-        let logged = match self.may_amend() {
-            true => LogCommand::Amend(seen.fenced(self.role(), command)),
-            false => LogCommand::Copy {
+        let logged = if self.may_amend() {
+            LogCommand::Amend(seen.fenced(self.role(), command))
+        } else {
+            LogCommand::Copy {
                 command,
                 authors: Vec::new(),
-            },
+            }
         };
         self.apply_in_term(term, &logged).await
     }

@@ -109,15 +109,15 @@ impl Overview {
             compatible_with: node.inner.compatible_with.clone(),
             ballot: instruments.ballot(),
             report: node.membership().autopilot(),
-            round_trips_us: match status.leader == Some(node.identity().member_id) {
-                true => self
-                    .0
+            round_trips_us: if status.leader == Some(node.identity().member_id) {
+                self.0
                     .network
                     .round_trips()
                     .into_iter()
                     .map(|(id, took)| (id, micros(took)))
-                    .collect(),
-                false => Default::default(),
+                    .collect()
+            } else {
+                Default::default()
             },
             evidence: Some(self.evidence(now, status.revision)),
             ..StateResponse::default()

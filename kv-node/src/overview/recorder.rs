@@ -179,16 +179,18 @@ fn changes(own: &str, before: &Observation, after: &Observation) -> Vec<(Kind, S
     match (&before.leader, &after.leader) {
         (Some((_, name)), None) => changes.push((
             Kind::Health,
-            match name == own {
-                true => format!("{own} stopped leading"),
-                false => format!("{own} lost contact with the leader, {name}"),
+            if name == own {
+                format!("{own} stopped leading")
+            } else {
+                format!("{own} lost contact with the leader, {name}")
             },
         )),
         (None, Some(found)) if before.lost.as_ref() == Some(found) => changes.push((
             Kind::Health,
-            match found.1 == own {
-                true => format!("{own} leads again"),
-                false => format!("{own} is in contact with {} again", found.1),
+            if found.1 == own {
+                format!("{own} leads again")
+            } else {
+                format!("{own} is in contact with {} again", found.1)
             },
         )),
         // Only the winner knows when the election was: others may have been paused or down.
@@ -231,9 +233,10 @@ fn of_members(before: &Observation, after: &Observation) -> impl Iterator<Item =
         .iter()
         .filter_map(|(id, (name, votes))| match before.members.get(id) {
             None => Some(format!("{name} joined")),
-            Some((_, voted)) if votes != voted => Some(match votes {
-                true => format!("{name} became a voter"),
-                false => format!("{name} is no longer a voter"),
+            Some((_, voted)) if votes != voted => Some(if *votes {
+                format!("{name} became a voter")
+            } else {
+                format!("{name} is no longer a voter")
             }),
             Some(_) => None,
         });

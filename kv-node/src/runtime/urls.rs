@@ -129,9 +129,10 @@ pub fn listen(urls: &[String], flag: &'static str) -> Result<Vec<Listen>, UrlErr
                 all.len() - 1
             }
         };
-        match tls {
-            true => all[at].https = true,
-            false => all[at].http = true,
+        if tls {
+            all[at].https = true;
+        } else {
+            all[at].http = true;
         }
     }
     Ok(all)

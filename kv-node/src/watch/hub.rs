@@ -225,10 +225,13 @@ impl Hub {
     pub(super) fn share(&self, history: History) -> Past {
         let compacted = self.store().compacted();
         let mut interned = self.shared.interned.lock();
-        let event = |(at, record): (Revision, Record)| match at.main > compacted {
-            true => interned.event(at, record),
-            // A shared one could have a previous value that has been compacted since.
-            false => Arc::new(Event::new(at, record)),
+        let event = |(at, record): (Revision, Record)| {
+            if at.main > compacted {
+                interned.event(at, record)
+            } else {
+                // A shared one could have a previous value that has been compacted since.
+                Arc::new(Event::new(at, record))
+            }
         };
         Past {
             events: history.records.into_iter().map(event).collect(),

@@ -112,12 +112,13 @@ async fn credentials_that_change_while_a_command_is_on_its_way() {
 
     let from = cluster.port(cluster.leader);
     let to = cluster.port(cluster.follower());
-    cluster
-        .switches
-        .set(move |one, other| match (one, other) == (from, to) {
-            true => Passage::Still,
-            false => Passage::Open,
-        });
+    cluster.switches.set(move |one, other| {
+        if (one, other) == (from, to) {
+            Passage::Still
+        } else {
+            Passage::Open
+        }
+    });
     let request = AuthUserChangePasswordRequest {
         name: "alice".into(),
         password: "another".into(),
@@ -228,9 +229,12 @@ async fn a_follower_that_loses_the_leader_does_not_know_what_became_of_a_write()
     let leader = cluster.port(cluster.leader);
     let follower = cluster.port(cluster.follower());
     // The leader receives writes, but cannot commit them.
-    let silence = move |from, _| match from == leader {
-        true => Passage::Still,
-        false => Passage::Open,
+    let silence = move |from, _| {
+        if from == leader {
+            Passage::Still
+        } else {
+            Passage::Open
+        }
     };
     cluster.switches.set(silence);
     let written = tokio::spawn(put(client));
@@ -239,12 +243,13 @@ async fn a_follower_that_loses_the_leader_does_not_know_what_became_of_a_write()
         node.pending_proposals() > 0
     })
     .await;
-    cluster
-        .switches
-        .set(move |from, to| match (from, to) == (follower, leader) {
-            true => Passage::Broken,
-            false => silence(from, to),
-        });
+    cluster.switches.set(move |from, to| {
+        if (from, to) == (follower, leader) {
+            Passage::Broken
+        } else {
+            silence(from, to)
+        }
+    });
     assert_eq!(
         error_of(written.await.unwrap()),
         unavailable("etcdserver: request timed out, possibly due to connection lost")
@@ -274,9 +279,12 @@ async fn a_write_that_was_not_yet_forwarded_goes_to_the_next_leader() {
         tokio::spawn(async move { node.propose(write(), Instant::now() + DEADLINE).await })
     };
     // The leader receives writes, but cannot commit them.
-    cluster.switches.set(move |from, _| match from == leader {
-        true => Passage::Still,
-        false => Passage::Open,
+    cluster.switches.set(move |from, _| {
+        if from == leader {
+            Passage::Still
+        } else {
+            Passage::Open
+        }
     });
     let mut forwarded = Vec::new();
     for count in 1..=2 {
@@ -354,9 +362,12 @@ async fn a_lagging_follower_rejects_membership_changes() {
     node.read_barrier(Instant::now() + DEADLINE).await.unwrap();
     // Also for the third member, which would otherwise take over.
     let closed = cluster.port(follower);
-    cluster.switches.set(move |_, to| match to == closed {
-        true => Passage::Still,
-        false => Passage::Open,
+    cluster.switches.set(move |_, to| {
+        if to == closed {
+            Passage::Still
+        } else {
+            Passage::Open
+        }
     });
     enable(&cluster.client(leader)).await;
     let mut members = ClusterClient::new(cluster.client(follower).channel());

@@ -73,9 +73,12 @@ impl Switches {
 
     /// Cuts off a node from all others, and heals all other connections.
     pub(crate) fn cut_off(&self, node: u16) {
-        self.set(move |from, to| match node == from || node == to {
-            true => Passage::Still,
-            false => Passage::Open,
+        self.set(move |from, to| {
+            if node == from || node == to {
+                Passage::Still
+            } else {
+                Passage::Open
+            }
         });
     }
 
@@ -108,9 +111,10 @@ impl Switches {
     fn passage(&self, from: u16, to: u16, context: &mut Context<'_>) -> Passage {
         let mut board = self.0.lock().unwrap();
         let is_spent = |(port, bytes)| port == to && board.sent_bytes.get(&to) > Some(&bytes);
-        let passage = match board.allowance.is_some_and(is_spent) {
-            true => Passage::Still,
-            false => (board.rule)(from, to),
+        let passage = if board.allowance.is_some_and(is_spent) {
+            Passage::Still
+        } else {
+            (board.rule)(from, to)
         };
         // Also register tasks that only wait for the other side, which may never respond.
         let waker = context.waker();

@@ -68,9 +68,10 @@ impl Cache {
             Some(authority) => authority.as_str(),
             None => request.headers.get(HOST)?.to_str().ok()?,
         };
-        let host = match host.bytes().any(|byte| byte.is_ascii_uppercase()) {
-            true => Cow::Owned(host.to_ascii_lowercase()),
-            false => Cow::Borrowed(host),
+        let host = if host.bytes().any(|byte| byte.is_ascii_uppercase()) {
+            Cow::Owned(host.to_ascii_lowercase())
+        } else {
+            Cow::Borrowed(host)
         };
         let target = request.uri.path_and_query()?.as_str().into();
         Some(Slot {

@@ -171,9 +171,10 @@ impl Probe {
         let stream = self.dial.secure(stream, alpn).await.map_err(CheckError::Tls)?;
         // A backend that rejects the balancer's certificate sends the reason instead of a response.
         let (stream, first) = heard(stream);
-        let result = match is_http1 {
-            true => self.head_http1(stream).await,
-            false => self.head_http2(stream).await,
+        let result = if is_http1 {
+            self.head_http1(stream).await
+        } else {
+            self.head_http2(stream).await
         };
         result.map_err(|error| match first.now_or_never() {
             Some(Ok(Err(reason))) if self.dial.tls.is_some() => CheckError::Refused(reason),

@@ -107,8 +107,9 @@ impl Probe {
 
 /// The address of an instance, with its scheme.
 pub(super) fn url(seed: &Seed) -> String {
-    match seed.tls {
-        true => seed.to_string(),
-        false => format!("http://{seed}"),
+    if seed.tls {
+        seed.to_string()
+    } else {
+        format!("http://{seed}")
     }
 }

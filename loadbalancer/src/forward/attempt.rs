@@ -90,9 +90,10 @@ impl<'a> Attempt<'a> {
             Reuse::Recent
         };
         let response = loop {
-            let result = match is_http1 {
-                true => self.over_http1(backend, body, reuse).await,
-                false => self.over_http2(backend, body, reuse).await,
+            let result = if is_http1 {
+                self.over_http1(backend, body, reuse).await
+            } else {
+                self.over_http2(backend, body, reuse).await
             };
             let is_repeatable = match &result {
                 // A node only sends GOAWAY when it stops.

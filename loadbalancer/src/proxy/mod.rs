@@ -110,9 +110,10 @@ impl Proxy {
         // An announced address can lead back to this balancer, possibly through another one.
         let is_loop = request.headers().get_all(LOOP).iter().any(|id| *id == self.id);
         request.headers_mut().append(LOOP, self.id.clone());
-        let mut response = match is_loop {
-            true => answer(Trouble::Loop, self.kind, Style::Json).map(Recorded::not),
-            false => self.answer(request, visitor).await,
+        let mut response = if is_loop {
+            answer(Trouble::Loop, self.kind, Style::Json).map(Recorded::not)
+        } else {
+            self.answer(request, visitor).await
         };
         traced.answered(&mut response);
         match begun {

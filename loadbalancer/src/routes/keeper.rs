@@ -198,9 +198,10 @@ impl Keeper {
         let refuse =
             |(service, _, why)| rejections.report(Part::Path, Some(service), path, format!("the path {why}"));
         let refused: Vec<Rejection> = self.claims.refused(path, holder).map(refuse).collect();
-        match refused.is_empty() {
-            true => self.refused.remove(path),
-            false => self.refused.insert(path.clone(), refused),
+        if refused.is_empty() {
+            self.refused.remove(path)
+        } else {
+            self.refused.insert(path.clone(), refused)
         };
     }
 

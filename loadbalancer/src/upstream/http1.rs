@@ -114,10 +114,11 @@ impl Http1Pool {
             None => return Err(Failure::Timeout(limit)),
         };
         connection.answered = Instant::now();
-        connection.idle_max = match is_upgrade {
+        connection.idle_max = if is_upgrade {
             // Some servers stop reading HTTP even if they refuse.
-            true => Duration::ZERO,
-            false => idle_max(response.headers()),
+            Duration::ZERO
+        } else {
+            idle_max(response.headers())
         };
         let pool = Arc::clone(self);
         Ok((response, Http1Connection { connection, pool }))

@@ -183,9 +183,12 @@ impl Http2Pool {
     /// [`ConnectError`], also if another request made the failed attempt.
     pub(crate) async fn connection(&self, must_be_new: bool) -> Result<Http2Connection, ConnectError> {
         let asked = Instant::now();
-        let reused = || match must_be_new {
-            true => self.opened_after(asked),
-            false => self.least_used(),
+        let reused = || {
+            if must_be_new {
+                self.opened_after(asked)
+            } else {
+                self.least_used()
+            }
         };
         if let Some(connection) = reused() {
             return Ok(connection);

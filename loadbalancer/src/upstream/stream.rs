@@ -62,9 +62,12 @@ impl Http2Connection {
     ) -> Result<Response<Http2Body>, Failure> {
         let at_end = body.is_end_stream();
         let sent = self.send.send_request(head, at_end);
-        let (mut response, stream) = sent.map_err(|error| match error.is_go_away() || error.is_io() {
-            true => Failure::Closing(error.to_string()),
-            false => Failure::NotExecuted(error.to_string()),
+        let (mut response, stream) = sent.map_err(|error| {
+            if error.is_go_away() || error.is_io() {
+                Failure::Closing(error.to_string())
+            } else {
+                Failure::NotExecuted(error.to_string())
+            }
         })?;
         let mut upload = (!at_end).then(|| upload(stream, body).map(drop).boxed());
         let result = poll_fn(|cx| {

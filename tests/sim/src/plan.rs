@@ -372,9 +372,10 @@ impl ClusterSettings {
     }
 
     pub(crate) fn peer_url(&self, host: usize) -> String {
-        match self.has_names {
-            true => Net::named_peer_url(host),
-            false => Net::peer_url(host),
+        if self.has_names {
+            Net::named_peer_url(host)
+        } else {
+            Net::peer_url(host)
         }
     }
 

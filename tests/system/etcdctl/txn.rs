@@ -185,9 +185,12 @@ impl Scripts {
     }
 
     fn compare(&mut self) -> String {
-        let mut string = || match self.random.random() {
-            true => self.double_quoted(""),
-            false => format!("`{}`", self.text("`", &SPACES)),
+        let mut string = || {
+            if self.random.random() {
+                self.double_quoted("")
+            } else {
+                format!("`{}`", self.text("`", &SPACES))
+            }
         };
         let key = string();
         let text = string();

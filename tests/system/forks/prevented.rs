@@ -80,9 +80,10 @@ async fn older_disks_do_not_outvote_an_intact_member() {
         }
     })
     .await;
-    match is_alive {
-        true => assert_eq!(rig.pairs_at(&url).await, "a=1 b=2 c=3"),
-        false => assert!(rig.cluster.nodes[leader].log().contains("older copy")),
+    if is_alive {
+        assert_eq!(rig.pairs_at(&url).await, "a=1 b=2 c=3")
+    } else {
+        assert!(rig.cluster.nodes[leader].log().contains("older copy"))
     }
 }
 

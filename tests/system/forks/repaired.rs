@@ -70,9 +70,10 @@ impl Fork {
         let own_side = format!("- {name} at revision 7: 3 keys, 3 revisions since the fork");
         let status = eventually("both sides of the fork", WITHIN, || async {
             let status = self.rig.until_prints(at, "quorate status", &own_side).await;
-            match status.starts_with(MAJORITY_AGREES) {
-                true => Ok(status),
-                false => Err(status),
+            if status.starts_with(MAJORITY_AGREES) {
+                Ok(status)
+            } else {
+                Err(status)
             }
         })
         .await;

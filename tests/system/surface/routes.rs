@@ -242,9 +242,10 @@ impl Observer {
 }
 
 async fn send(server: &Server, method: &str, target: &str, headers: &str, body: &str) -> Response {
-    let kind = match body.starts_with('{') {
-        true => "application/json",
-        false => "application/x-www-form-urlencoded",
+    let kind = if body.starts_with('{') {
+        "application/json"
+    } else {
+        "application/x-www-form-urlencoded"
     };
     eventually(target, WITHIN, || async {
         let mut request = server.http.request(method.parse().unwrap(), server.url(target));
@@ -254,9 +255,10 @@ async fn send(server: &Server, method: &str, target: &str, headers: &str, body: 
         let request = request.header(header::CONTENT_TYPE, kind).body(body.to_owned());
         let response = request.send().await.unwrap();
         // A server on an overloaded machine rightly says that it is not ready.
-        match method == "GET" && response.status() == StatusCode::SERVICE_UNAVAILABLE {
-            true => Err("not available".to_owned()),
-            false => Ok(response),
+        if method == "GET" && response.status() == StatusCode::SERVICE_UNAVAILABLE {
+            Err("not available".to_owned())
+        } else {
+            Ok(response)
         }
     })
     .await
@@ -265,9 +267,10 @@ async fn send(server: &Server, method: &str, target: &str, headers: &str, body: 
 /// Null if the response is something else. Its body is not read then, because it may be a stream without end.
 async fn json_of(response: Response) -> Value {
     let kind = response.headers().get(header::CONTENT_TYPE);
-    match kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/json")) {
-        true => response.json().await.unwrap_or_default(),
-        false => Value::Null,
+    if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/json")) {
+        response.json().await.unwrap_or_default()
+    } else {
+        Value::Null
     }
 }
 

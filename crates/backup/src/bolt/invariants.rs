@@ -216,9 +216,10 @@ fn elements(page: &[u8]) -> Checked<(bool, Vec<Element<'_>>)> {
     let mut taken = 16 + 16 * count;
     for at in (16..taken).step_by(16) {
         let field = |index: usize| number(page, at + 4 * index, 4);
-        let (flags, position, key_bytes, value_bytes, child) = match is_leaf {
-            true => (field(0)?, field(1)?, field(2)?, field(3)?, 0),
-            false => (0, field(0)?, field(1)?, 0, number(page, at + 8, 8)?),
+        let (flags, position, key_bytes, value_bytes, child) = if is_leaf {
+            (field(0)?, field(1)?, field(2)?, field(3)?, 0)
+        } else {
+            (0, field(0)?, field(1)?, 0, number(page, at + 8, 8)?)
         };
         require!(flags <= 1, "unknown flags");
         require!((1..=32_768).contains(&key_bytes), "a key of {key_bytes} bytes");

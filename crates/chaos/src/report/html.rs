@@ -249,9 +249,10 @@ fn diagnosis(fault: &Injected) -> String {
             escape(&said.text)
         )
     };
-    match fault.diagnosis.is_empty() {
-        true => "—".to_owned(),
-        false => fault.diagnosis.iter().map(line).collect(),
+    if fault.diagnosis.is_empty() {
+        "—".to_owned()
+    } else {
+        fault.diagnosis.iter().map(line).collect()
     }
 }
 

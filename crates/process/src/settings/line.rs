@@ -96,9 +96,12 @@ impl<'a> Line<'a> {
             return Ok(());
         };
         self.given.push(arg.get_id());
-        let mut meant = |value: &str| match is_setting(arg) || value::is_plain_switch(arg) {
-            true => value::meant(arg, flag, value, warn),
-            false => Ok(value.to_owned()),
+        let mut meant = |value: &str| {
+            if is_setting(arg) || value::is_plain_switch(arg) {
+                value::meant(arg, flag, value, warn)
+            } else {
+                Ok(value.to_owned())
+            }
         };
         match attached {
             Some(value) if word.to_str().is_some() => self.words.extend(written(arg, name, &meant(value)?)),

@@ -81,9 +81,12 @@ fn without(command: Command, variables: &[OsString]) -> Command {
     if variables.is_empty() {
         return command;
     }
-    let forget = |arg: Arg| match variables.iter().any(|name| Some(&**name) == arg.get_env()) {
-        true => arg.env(None::<&'static str>),
-        false => arg,
+    let forget = |arg: Arg| {
+        if variables.iter().any(|name| Some(&**name) == arg.get_env()) {
+            arg.env(None::<&'static str>)
+        } else {
+            arg
+        }
     };
     command
         .mut_args(forget)

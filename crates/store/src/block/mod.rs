@@ -123,9 +123,10 @@ impl Block {
             if revision == at {
                 let record = RecordView::decode(encoded)?;
                 let has_own_memory = frame.is_single && frame.coding != Coding::Plain;
-                return Ok(match has_own_memory {
-                    true => record.share_key_value(at, &entries.bytes),
-                    false => record.to_key_value(at),
+                return Ok(if has_own_memory {
+                    record.share_key_value(at, &entries.bytes)
+                } else {
+                    record.to_key_value(at)
                 });
             }
         }

@@ -242,9 +242,10 @@ fn damaged(is_kind: fn(Key<'_>) -> bool, is_missing: bool) -> SimDir {
     let mut value = engine.get(&key).unwrap().unwrap().to_vec();
     *value.last_mut().unwrap() ^= 1;
     let mut batch = Batch::default();
-    match is_missing {
-        true => batch.delete(key),
-        false => batch.put(key, value.into()),
+    if is_missing {
+        batch.delete(key)
+    } else {
+        batch.put(key, value.into())
     }
     engine.batch(&batch).unwrap();
     dir

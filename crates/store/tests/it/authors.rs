@@ -95,14 +95,13 @@ fn authors_survive_restarts_and_snapshots_until_they_are_compacted() {
 fn an_author_that_repeats_takes_a_few_bytes_until_it_is_swept() {
     let used = |with_authors: bool| {
         let store = Store::in_memory(by_hand()).expect("opens");
-        match with_authors {
-            true => write_through(&store, 10_000),
-            false => {
-                for revision in 2..=10_000 {
-                    apply(&store, put());
-                    if revision % 100 == 0 {
-                        store.sync().expect("syncs");
-                    }
+        if with_authors {
+            write_through(&store, 10_000)
+        } else {
+            for revision in 2..=10_000 {
+                apply(&store, put());
+                if revision % 100 == 0 {
+                    store.sync().expect("syncs");
                 }
             }
         }

@@ -23,9 +23,10 @@ const LISTS_BYTES_MAX: usize = 64 << 20;
 #[must_use]
 pub fn shown(path: &Path) -> &Path {
     let text = path.to_string_lossy();
-    match text.contains("-----BEGIN") || secrets::hide_keys(&text) != text {
-        true => Path::new(secrets::HIDDEN),
-        false => path,
+    if text.contains("-----BEGIN") || secrets::hide_keys(&text) != text {
+        Path::new(secrets::HIDDEN)
+    } else {
+        path
     }
 }
 

@@ -125,9 +125,10 @@ fn sampler(variables: &mut Variables) -> Sampler {
         );
         *ratio = given.unwrap_or(*ratio);
     }
-    match follows_parent {
-        true => Sampler::ParentBased(Box::new(sampler)),
-        false => sampler,
+    if follows_parent {
+        Sampler::ParentBased(Box::new(sampler))
+    } else {
+        sampler
     }
 }
 

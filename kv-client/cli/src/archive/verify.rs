@@ -69,9 +69,10 @@ pub(super) fn first_backup(timeline: &mut Timeline, is_all: bool) -> Result<usiz
             timeline.backups[whole_from].reached()
         );
     }
-    Ok(match is_all {
-        true => 0,
-        false => timeline.backups.len().saturating_sub(2).max(whole_from),
+    Ok(if is_all {
+        0
+    } else {
+        timeline.backups.len().saturating_sub(2).max(whole_from)
     })
 }
 

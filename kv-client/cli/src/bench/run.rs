@@ -112,10 +112,11 @@ impl<'a> Load<'a> {
             self.fill(global, &connections).await?;
         }
         let creates = self.write == Write::Create;
-        let order = match creates {
+        let order = if creates {
             // The keys of earlier loads exist.
-            true => KeyOrder::From(rand::random_range(0..u64::MAX / 2)),
-            false => KeyOrder::Random,
+            KeyOrder::From(rand::random_range(0..u64::MAX / 2))
+        } else {
+            KeyOrder::Random
         };
         let bar = bar(self.name, args.duration.is_none().then_some(args.total));
         // Creating the plan starts the clock.

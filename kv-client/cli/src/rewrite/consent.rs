@@ -77,9 +77,10 @@ impl Session {
         is_asked: bool,
     ) -> Result<Preview, Failure> {
         if let Some(whole) = job.whole(consent.in_parts)? {
-            let answer = match is_asked {
-                true => self.client.preview(&whole).await,
-                false => self.client.rewrite(&whole, None).await,
+            let answer = if is_asked {
+                self.client.preview(&whole).await
+            } else {
+                self.client.rewrite(&whole, None).await
             };
             if let Some(report) = unless_too_large(answer)? {
                 return Ok(Preview {

@@ -150,12 +150,13 @@ impl<R: Read> Read for Limited<R> {
                 _ => {}
             }
         }
-        match self.bytes > DUMP_BYTES_MAX {
-            true => Err(io::Error::other(format!(
+        if self.bytes > DUMP_BYTES_MAX {
+            Err(io::Error::other(format!(
                 "a key with its value is larger than the limit of {} MiB",
                 DUMP_BYTES_MAX >> 20
-            ))),
-            false => Ok(length),
+            )))
+        } else {
+            Ok(length)
         }
     }
 }

@@ -56,12 +56,13 @@ impl Spool {
         }
         let is_new = self.places.insert(key.into(), place).is_none();
         self.names_bytes += usize::from(is_new) * (key.len() + KEY_COST_BYTES);
-        match self.names_bytes > NAMES_BYTES_MAX {
-            true => Err(io::Error::other(format!(
+        if self.names_bytes > NAMES_BYTES_MAX {
+            Err(io::Error::other(format!(
                 "the names of its keys exceed the limit of {} GiB",
                 NAMES_BYTES_MAX >> 30
-            ))),
-            false => Ok(is_new),
+            )))
+        } else {
+            Ok(is_new)
         }
     }
 

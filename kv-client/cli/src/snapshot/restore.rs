@@ -167,9 +167,12 @@ impl From<Failure> for Stopped {
 
 /// Writes the backup and the changes to it, and checks the backup.
 async fn fill(args: &Restore, data_dir: &Path, part: &Unfinished) -> Result<Checked, Stopped> {
-    let of_file = |failure: Failure| match is_unwritable(&failure) {
-        true => Stopped::Interrupted(failure),
-        false => Stopped::Rejected(failure),
+    let of_file = |failure: Failure| {
+        if is_unwritable(&failure) {
+            Stopped::Interrupted(failure)
+        } else {
+            Stopped::Rejected(failure)
+        }
     };
     let checked = match remote::open(&args.file, &args.read, data_dir).await? {
         Place::Archive(archive) => from_archive(args, &archive, data_dir, part).await?,

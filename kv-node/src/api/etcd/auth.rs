@@ -197,9 +197,10 @@ impl AuthService {
         request: pb::AuthUserChangePasswordRequest,
     ) -> Result<pb::AuthUserChangePasswordResponse, ApiError> {
         self.authorize(session, Asked::Admin).await?;
-        let password = match request.password.is_empty() && !request.hashed_password.is_empty() {
-            true => Some(given_hash(&request.hashed_password).ok_or(AuthError::InvalidManagement)?),
-            false => self.hash(session, request.password).await?,
+        let password = if request.password.is_empty() && !request.hashed_password.is_empty() {
+            Some(given_hash(&request.hashed_password).ok_or(AuthError::InvalidManagement)?)
+        } else {
+            self.hash(session, request.password).await?
         };
         let name = request.name;
         let command = AuthCommand::UserChangePassword { name, password };

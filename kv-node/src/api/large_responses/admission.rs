@@ -256,9 +256,10 @@ impl Lane {
         let _waiting = Waiting::new(self);
         let _of_connection = wait(self.by_connection.of((claim.connection, claim.source))).await;
         let _front = self.front.take(claim.source).await;
-        let exclusive = match self.is_oversized(claim) {
-            true => Some(wait(self.oversized.clone()).await),
-            false => None,
+        let exclusive = if self.is_oversized(claim) {
+            Some(wait(self.oversized.clone()).await)
+        } else {
+            None
         };
         loop {
             if let Some(place) = self.place(claim) {

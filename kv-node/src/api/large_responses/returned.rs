@@ -49,9 +49,10 @@ fn weigh_txn(txn: &Txn, weight: &dyn Fn(&Range) -> usize) -> usize {
 }
 
 fn weigh_delete(delete: &DeleteRange, weight: &dyn Fn(&Range) -> usize) -> usize {
-    match delete.prev_kv {
-        true => weight(&whole(&delete.key, &delete.range_end)),
-        false => 0,
+    if delete.prev_kv {
+        weight(&whole(&delete.key, &delete.range_end))
+    } else {
+        0
     }
 }
 

@@ -31,15 +31,16 @@ pub(super) fn add(document: &mut Value, notes: &Value) {
 }
 
 fn operation(method: &MethodDescriptor, note: &Value) -> Value {
-    let (description, schema) = match method.is_server_streaming() {
-        false => ("The response.", reference(&method.output())),
-        true => (
+    let (description, schema) = if method.is_server_streaming() {
+        (
             "A stream with one such object in each line. An error ends it.",
             json!({"type": "object", "properties": {
                 "result": reference(&method.output()),
                 "error": {"$ref": "#/components/schemas/StreamError"},
             }}),
-        ),
+        )
+    } else {
+        ("The response.", reference(&method.output()))
     };
     let example = note.get("example").cloned().unwrap_or_else(|| json!({}));
     let mut operation = json!({
@@ -113,8 +114,9 @@ fn field_schema(field: &FieldDescriptor) -> Value {
         Kind::Uint32 | Kind::Fixed32 => json!({"type": "integer", "minimum": 0, "maximum": u32::MAX}),
         Kind::Float | Kind::Double => json!({"type": "number"}),
     };
-    match field.is_list() {
-        true => json!({"type": "array", "items": single}),
-        false => single,
+    if field.is_list() {
+        json!({"type": "array", "items": single})
+    } else {
+        single
     }
 }

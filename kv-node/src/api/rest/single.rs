@@ -60,9 +60,10 @@ pub(super) async fn get(api: &Session, key: Bytes, head: &Parts) -> Result<Respo
         header::X_CONTENT_TYPE_OPTIONS,
         HeaderValue::from_static("nosniff"),
     );
-    let decoded = match query.decode {
-        true => api.scan(|| kv_values::internals::decoded(&kv.value)).await,
-        false => None,
+    let decoded = if query.decode {
+        api.scan(|| kv_values::internals::decoded(&kv.value)).await
+    } else {
+        None
     };
     let mut response = (headers, decoded.map_or(Body::from(kv.value), Body::from)).into_response();
     claim.pass_on(response.extensions_mut());

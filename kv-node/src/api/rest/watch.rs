@@ -37,9 +37,10 @@ type Messages = Box<dyn Iterator<Item = Message> + Send>;
 
 /// Watches a key or, if that is empty, a prefix.
 pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<Response, Problem> {
-    let query = match key.is_empty() {
-        true => Query::parse(&head.uri, &["watch", "prefix", "rev", "prev", "consistency"])?,
-        false => Query::parse(&head.uri, &["watch", "rev", "prev", "consistency"])?,
+    let query = if key.is_empty() {
+        Query::parse(&head.uri, &["watch", "prefix", "rev", "prev", "consistency"])?
+    } else {
+        Query::parse(&head.uri, &["watch", "rev", "prev", "consistency"])?
     };
     let interest = interest(key, query.prefix.clone().unwrap_or_default());
     // A browser reconnects with its first URL, so the header comes first.

@@ -138,9 +138,10 @@ impl Draft {
         let Some(rest) = &mut self.rest else {
             return Ok(());
         };
-        let (result, target) = match rest.is_leased {
-            true => (CompareResult::NotEqual, CompareTarget::Lease(0)),
-            false => (CompareResult::Less, CompareTarget::Mod(self.revision + 1)),
+        let (result, target) = if rest.is_leased {
+            (CompareResult::NotEqual, CompareTarget::Lease(0))
+        } else {
+            (CompareResult::Less, CompareTarget::Mod(self.revision + 1))
         };
         let key = std::mem::replace(&mut rest.start, end.clone());
         rest.is_leased = false;
@@ -178,9 +179,10 @@ impl Draft {
 
     fn count(&mut self, bytes: usize) -> Result<(), RewriteError> {
         self.bytes += bytes + OPERATION_BYTES;
-        match self.bytes > REWRITE_BYTES_MAX {
-            true => Err(RewriteError::TooLarge),
-            false => Ok(()),
+        if self.bytes > REWRITE_BYTES_MAX {
+            Err(RewriteError::TooLarge)
+        } else {
+            Ok(())
         }
     }
 

@@ -70,9 +70,10 @@ impl Selecting<'_> {
         }
         // Afterwards, because a compacted value looks like one that did not exist.
         self.check_revision(self.oldest_needed(rewrite))?;
-        match selection.is_full && self.part.is_none() {
-            true => Err(RewriteError::TooLarge),
-            false => Ok(selection),
+        if selection.is_full && self.part.is_none() {
+            Err(RewriteError::TooLarge)
+        } else {
+            Ok(selection)
         }
     }
 

@@ -67,9 +67,10 @@ impl Arriving {
         memory: &Room,
         traffic: Option<&'static Traffic>,
     ) -> Request<Arriving> {
-        let framing = match is_grpc {
-            true => Framing::default(),
-            false => Framing::none(),
+        let framing = if is_grpc {
+            Framing::default()
+        } else {
+            Framing::none()
         };
         let message = Message {
             framing,

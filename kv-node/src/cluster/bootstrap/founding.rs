@@ -225,9 +225,10 @@ fn refuse_reused_id(answers: &Answers, ids: &StaticIds) -> Result<(), BootstrapE
     let node_id = ids.node_id;
     answers.values().try_for_each(|(_, hello)| {
         let member = hello.members.get(&node_id);
-        match hello.seen.cluster_id == Some(ids.cluster_id) || member.is_some() {
-            true => refuse_former(name, node_id, member),
-            false => Ok(()),
+        if hello.seen.cluster_id == Some(ids.cluster_id) || member.is_some() {
+            refuse_former(name, node_id, member)
+        } else {
+            Ok(())
         }
     })
 }

@@ -20,9 +20,12 @@ pub(super) fn find(members: &BTreeMap<u64, Member>, own: &Identity, member: &Mem
     if own.log_created {
         return None;
     }
-    let is_ours = |added: &Member| match added.is_started() {
-        true => added.claim == own.node_id,
-        false => added.shares_url(&member.peer_urls),
+    let is_ours = |added: &Member| {
+        if added.is_started() {
+            added.claim == own.node_id
+        } else {
+            added.shares_url(&member.peer_urls)
+        }
     };
     members
         .iter()

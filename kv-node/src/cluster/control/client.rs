@@ -192,9 +192,10 @@ impl ControlClient {
         if status.source().is_some() {
             self.log(&url, &why);
         }
-        match never_taken(status) {
-            true => ControlError::Unreached { url, why },
-            false => ControlError::Unanswered { url, why },
+        if never_taken(status) {
+            ControlError::Unreached { url, why }
+        } else {
+            ControlError::Unanswered { url, why }
         }
     }
 

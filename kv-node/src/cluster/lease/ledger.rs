@@ -57,10 +57,11 @@ impl Ledger {
     /// The time that a lease has left, if it exists.
     pub(super) fn left_ms(&self, state: &State, id: i64, now_ms: u64) -> Option<u64> {
         let lease = state.lease(id)?;
-        Some(match self.is_restarted {
-            true => self.end_ms(id, lease).saturating_sub(now_ms),
+        Some(if self.is_restarted {
+            self.end_ms(id, lease).saturating_sub(now_ms)
+        } else {
             // The previous leader may have renewed it a moment ago.
-            false => ttl_ms(lease),
+            ttl_ms(lease)
         })
     }
 

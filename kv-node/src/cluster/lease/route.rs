@@ -201,9 +201,10 @@ impl Route {
                 tracing::debug!(%status, "cannot ask the leader about leases");
                 // It may have moved.
                 *self.connected.lock() = None;
-                Err(match never_taken(&status) {
-                    true => ReadBarrierError::NoLeader,
-                    false => ReadBarrierError::TimedOut,
+                Err(if never_taken(&status) {
+                    ReadBarrierError::NoLeader
+                } else {
+                    ReadBarrierError::TimedOut
                 })
             }
         }

@@ -149,9 +149,10 @@ impl Membership {
                 peer if peer.votes => Role::Voter,
                 _ => Role::Learner,
             },
-            health: match *id == own && !roster.quorum_responds() {
-                true => MemberHealth::NoQuorum,
-                false => Roster::state(peer),
+            health: if *id == own && !roster.quorum_responds() {
+                MemberHealth::NoQuorum
+            } else {
+                Roster::state(peer)
             },
             is_stalled: peer.stalled_for.is_some(),
             for_ms: millis(peer.stalled_for.unwrap_or(peer.same_for)),

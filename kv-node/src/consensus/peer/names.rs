@@ -137,9 +137,10 @@ impl Names {
         let known = self.known.lock();
         let name = known.names.get(host)?;
         let is_slow = name.was_slow || name.running_since.is_some_and(|since| since.elapsed() >= SLOW);
-        let why = match name.failures >= FAILURES_MIN {
-            true => name.error.clone(),
-            false => is_slow.then(|| format!("no answer within {} s", SLOW.as_secs()))?,
+        let why = if name.failures >= FAILURES_MIN {
+            name.error.clone()
+        } else {
+            is_slow.then(|| format!("no answer within {} s", SLOW.as_secs()))?
         };
         Some(LookupFault {
             why,

@@ -478,9 +478,10 @@ impl Peer for PeerService {
         request: Request<FetchSnapshotRequest>,
     ) -> Result<Response<FrameStream>, Status> {
         self.checked_log(&request)?;
-        let encoding = match request.metadata().contains_key(send::PACKED_HEADER) {
-            true => SnapshotEncoding::Packed,
-            false => SnapshotEncoding::Plain,
+        let encoding = if request.metadata().contains_key(send::PACKED_HEADER) {
+            SnapshotEncoding::Packed
+        } else {
+            SnapshotEncoding::Plain
         };
         let store = self.store.clone();
         let view = spawn_blocking(move || store.snapshot())

@@ -166,12 +166,13 @@ impl StateMachine {
         let has_skipped = records
             .first()
             .map_or(self.store.revision() >= next, |(first, _)| first.main > next);
-        match has_skipped
+        if has_skipped
             || self.store.compacted() > next
             || matches!(self.store.with_state(role), Role::Seeding { .. })
         {
-            true => self.hub.replaced(self.store.revision()),
-            false => self.hub.publish(records),
+            self.hub.replaced(self.store.revision())
+        } else {
+            self.hub.publish(records)
         }
     }
 
@@ -257,13 +258,14 @@ impl StateMachine {
         self.leases.see(&outcomes);
         self.operations.see(&outcomes);
         // Before the writers get their responses, so that a client that knows about a write can rely on its event.
-        match entries
+        if entries
             .iter()
             .flat_map(|(_, logged)| logged)
             .any(LogCommand::is_of_standby)
         {
-            true => self.publish_copied(&records),
-            false => self.hub.publish(&records),
+            self.publish_copied(&records)
+        } else {
+            self.hub.publish(&records)
         }
         self.applied
             .send_replace(self.point.last_applied.map(|id| id.index));

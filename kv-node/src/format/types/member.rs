@@ -67,9 +67,10 @@ impl Member {
 
     /// The peer URLs at which its node is expected.
     pub(crate) fn addresses(&self) -> &[String] {
-        match self.is_moving() {
-            true => &self.former_peer_urls,
-            false => &self.peer_urls,
+        if self.is_moving() {
+            &self.former_peer_urls
+        } else {
+            &self.peer_urls
         }
     }
 
@@ -80,9 +81,10 @@ impl Member {
 
     /// The peer URLs that its node advertises.
     pub(crate) fn advertised(&self) -> &[String] {
-        match self.advertised_peer_urls.is_empty() {
-            true => &self.peer_urls,
-            false => &self.advertised_peer_urls,
+        if self.advertised_peer_urls.is_empty() {
+            &self.peer_urls
+        } else {
+            &self.advertised_peer_urls
         }
     }
 
@@ -121,12 +123,13 @@ impl Member {
     pub(crate) fn announced(&self, said: Member) -> Member {
         let is_stale = BTreeSet::from_iter(said.advertised()) == BTreeSet::from_iter(self.advertised());
         let is_updated = self.is_moving() || !self.advertised_peer_urls.is_empty();
-        let addresses = match is_updated && is_stale {
-            true => self.clone(),
-            false => Member {
+        let addresses = if is_updated && is_stale {
+            self.clone()
+        } else {
+            Member {
                 peer_urls: said.advertised().to_vec(),
                 ..Member::default()
-            },
+            }
         };
         Member {
             peer_urls: addresses.peer_urls,

@@ -57,9 +57,10 @@ impl Cluster for Source<'_> {
 
     async fn changes(&self, from: Position) -> Result<Option<Changes>, ArchiveError> {
         let changes = self.node.changes(from).await.map_err(ArchiveError::Cluster)?;
-        match lacks_key(self.options, &self.node.charter()) && !self.may_stop_encrypting() {
-            true => Err(ArchiveError::Key(NOT_ENCRYPTING.to_owned())),
-            false => Ok(changes),
+        if lacks_key(self.options, &self.node.charter()) && !self.may_stop_encrypting() {
+            Err(ArchiveError::Key(NOT_ENCRYPTING.to_owned()))
+        } else {
+            Ok(changes)
         }
     }
 

@@ -187,9 +187,10 @@ impl<'a> Replicator<'a> {
             let amendment = seen.amended(None, |charter| charter.disputed = disputed);
             node.apply_in_term(term, &LogCommand::Amend(amendment)).await?;
         }
-        match self.is_disputed(theirs) {
-            true => Err(ReplicationError::OtherHistory),
-            false => Ok(()),
+        if self.is_disputed(theirs) {
+            Err(ReplicationError::OtherHistory)
+        } else {
+            Ok(())
         }
     }
 
@@ -211,9 +212,10 @@ impl<'a> Replicator<'a> {
         if changes.from.revision != self.leader.node.store().revision() {
             return Err(ReplicationError::SourceBehind(changes.newest));
         }
-        match follows(changes, self.own_id()) && self.is_unused() {
-            true => Err(ReplicationError::BothEmpty),
-            false => Ok(()),
+        if follows(changes, self.own_id()) && self.is_unused() {
+            Err(ReplicationError::BothEmpty)
+        } else {
+            Ok(())
         }
     }
 

@@ -137,9 +137,10 @@ pub(super) async fn copy(
             }))
             .await?;
     }
-    let stale = match own + 1 < compacted {
-        true => block_in_place(|| unknown_keys(node, backup, compacted))?,
-        false => Vec::new(),
+    let stale = if own + 1 < compacted {
+        block_in_place(|| unknown_keys(node, backup, compacted))?
+    } else {
+        Vec::new()
     };
     let records = backup
         .records()

@@ -433,12 +433,13 @@ async fn fetched_from(
     history: Option<Lineage>,
 ) -> Result<Fetched, ReplicationError> {
     let id = |history: &Lineage| history.id;
-    match history_of(client).await?.as_ref().map(id) == history.as_ref().map(id) {
-        true => Ok(Fetched {
+    if history_of(client).await?.as_ref().map(id) == history.as_ref().map(id) {
+        Ok(Fetched {
             database: Database::open(file)?,
             history,
-        }),
-        false => Err(ReplicationError::BadBackup),
+        })
+    } else {
+        Err(ReplicationError::BadBackup)
     }
 }
 

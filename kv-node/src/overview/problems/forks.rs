@@ -131,9 +131,10 @@ fn forked(case: &Case<'_>) -> Option<Finding> {
         .evidence(sides().map(|side| side.evidence(case, common)))
         .evidence(sides().map(choice))
         .evidence([copying(common)]);
-    Some(match has_majority {
-        true => finding.culprits(apart.ids()),
-        false => finding.suspects(main.ids().chain(apart.ids())),
+    Some(if has_majority {
+        finding.culprits(apart.ids())
+    } else {
+        finding.suspects(main.ids().chain(apart.ids()))
     })
 }
 

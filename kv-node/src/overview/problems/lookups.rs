@@ -59,9 +59,10 @@ pub(super) fn failing(
         .filter(|edge| edge.link.fault() == Some(Fault::NoAddress))
         .collect();
     let urls: BTreeSet<&String> = failing.map(|edge| &edge.link.url).collect();
-    let effect = match unknown.is_empty() {
-        true => "The last addresses still work, but a member that restarts or moves will not be found",
-        false => "Without an earlier address, there is no connection",
+    let effect = if unknown.is_empty() {
+        "The last addresses still work, but a member that restarts or moves will not be found"
+    } else {
+        "Without an earlier address, there is no connection"
     };
     let from = case.names(sources.iter().copied());
     let to = case.names(targets.iter().copied());

@@ -53,9 +53,10 @@ fn of_flag(case: &Case<'_>, flag: &str) -> Option<Finding> {
         .values()
         .partition(|ids| case.is_majority(ids.iter().copied()));
     let others = others.into_iter().flatten().copied();
-    Some(match usual.is_empty() {
-        true => finding.suspects(others),
-        false => finding.culprits(others),
+    Some(if usual.is_empty() {
+        finding.suspects(others)
+    } else {
+        finding.culprits(others)
     })
 }
 

@@ -48,13 +48,12 @@ fn of_alarm(case: &Case<'_>, id: &str) -> Finding {
     let has_room = |other: Witness<'_>| {
         node.is_some_and(|node| other.node.quota_bytes > node.quota_bytes.max(node.db_used_bytes))
     };
-    match case.witnesses().any(has_room) {
-        true => {
-            finding.problem.fix = format!(
-                "Other members have a larger quota: restart {name} with their --quota-backend-bytes. The alarm then ends automatically."
-            )
-        }
-        false => finding.problem.command = node.map(compact),
+    if case.witnesses().any(has_room) {
+        finding.problem.fix = format!(
+            "Other members have a larger quota: restart {name} with their --quota-backend-bytes. The alarm then ends automatically."
+        )
+    } else {
+        finding.problem.command = node.map(compact);
     }
     finding.culprits([id])
 }

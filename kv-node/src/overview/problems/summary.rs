@@ -87,9 +87,10 @@ pub(in crate::overview) fn summary(cluster: &Cluster) -> String {
     };
     let once = behind(cluster).filter(|_| tolerance > 0);
     let once = once.map_or(String::new(), |names| format!(" once {names} caught up"));
-    match is_whole {
-        true => format!("{voters}: {lost}{once}"),
-        false => format!("{working} of {voters} {verb}: {lost}{once}"),
+    if is_whole {
+        format!("{voters}: {lost}{once}")
+    } else {
+        format!("{working} of {voters} {verb}: {lost}{once}")
     }
 }
 

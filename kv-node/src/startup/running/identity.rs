@@ -107,9 +107,10 @@ fn interrupted(identity: Identity, settings: &Settings) -> Option<Start> {
         }
         Bootstrap::Dynamic { .. } | Bootstrap::Srv { .. } => false,
     };
-    (!has_same_flags).then_some(match is_founder {
-        true => Start::Found(identity.members),
-        false => Start::Join,
+    (!has_same_flags).then_some(if is_founder {
+        Start::Found(identity.members)
+    } else {
+        Start::Join
     })
 }
 

@@ -123,9 +123,10 @@ async fn after_failed_start(running: &Running, error: RunError, env: &Env) -> Re
     }
     let rejoins = running.give_up_membership(env).await?;
     let why = "the data directory is an older copy or its log is damaged, so this node joins as a new member";
-    match rejoins {
-        true => Ok(Ended::ToStartAgain(why.to_owned())),
-        false => Err(error),
+    if rejoins {
+        Ok(Ended::ToStartAgain(why.to_owned()))
+    } else {
+        Err(error)
     }
 }
 

@@ -130,9 +130,10 @@ pub fn open(settings: Settings) -> BoxFuture<'static, Result<Running, RunError>>
 /// # Errors
 /// When the data directory cannot be changed.
 pub async fn rejoins_after(running: &Running, error: &RunError, env: &Env) -> Result<bool, RunError> {
-    match error.ends_membership() {
-        true => Box::pin(running.give_up_membership(env)).await,
-        false => Ok(false),
+    if error.ends_membership() {
+        Box::pin(running.give_up_membership(env)).await
+    } else {
+        Ok(false)
     }
 }
 
@@ -192,14 +193,13 @@ impl Running {
             identity::check_founding(&settings).map_err(RunError::NotListed)?;
         }
         let audit = open_audit(&settings)?;
-        let mut dir = match settings.shares_data_dir {
-            false => DataDir::open(&settings.data_dir)?,
-            true => {
-                let (path, dir) = shared::take(&settings.data_dir, &settings.name, &settings.peer_urls)?;
-                tracing::info!(data_dir = %path.display(), "using a data directory");
-                settings.data_dir = path;
-                dir
-            }
+        let mut dir = if settings.shares_data_dir {
+            let (path, dir) = shared::take(&settings.data_dir, &settings.name, &settings.peer_urls)?;
+            tracing::info!(data_dir = %path.display(), "using a data directory");
+            settings.data_dir = path;
+            dir
+        } else {
+            DataDir::open(&settings.data_dir)?
         };
         let has_log = dir.load()?.is_some_and(|identity| identity.log_created);
         dir.hold(log_dir::place(
@@ -359,9 +359,10 @@ impl Running {
         let identity = self.local.lock().identity().clone();
         let was_settled = identity.cluster_id.is_some();
         // A node without a log bootstraps first, because the cluster may have reserved an ID for it.
-        let first = match identity.log_created {
-            false => Some(self.bootstrap(&client, true, was_settled).await?),
-            true => None,
+        let first = if identity.log_created {
+            None
+        } else {
+            Some(self.bootstrap(&client, true, was_settled).await?)
         };
         let wal = self.open_log(&env).await?;
         self.recover_history(&wal).map_err(StorageError::from)?;

@@ -149,9 +149,10 @@ impl<'a> Report<'a> {
             ),
         ];
         for Span { first, last } in &self.unknown_revisions {
-            let revisions = match first == last {
-                true => format!("revision {first}"),
-                false => format!("revisions {first} to {last}"),
+            let revisions = if first == last {
+                format!("revision {first}")
+            } else {
+                format!("revisions {first} to {last}")
             };
             lines.push(format!("it is not known which keys were written in {revisions}"));
         }

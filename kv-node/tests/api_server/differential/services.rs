@@ -142,9 +142,10 @@ pub(super) fn users() -> BoxedStrategy<Asked> {
         request
     });
     // Earlier releases give the status only to root, as they do the list.
-    let status = match quorate_oracle::is_at_least(7) {
-        true => Method::AuthStatus,
-        false => Method::UserList,
+    let status = if quorate_oracle::is_at_least(7) {
+        Method::AuthStatus
+    } else {
+        Method::UserList
     };
     let accounts = prop_oneof![
         1 => asked(Method::AuthEnable, nothing()),

@@ -84,9 +84,10 @@ fn overview(out: &mut String, snapshot: &Snapshot, visited: &str) {
                 clients(out, pool);
             }
             out.push_str("</dl>\n");
-            match services.is_empty() {
-                true => out.push_str("<p>No service has announced a path yet.</p>"),
-                false => tables::services(out, services.iter().map(|(name, it)| (*name, it))),
+            if services.is_empty() {
+                out.push_str("<p>No service has announced a path yet.</p>")
+            } else {
+                tables::services(out, services.iter().map(|(name, it)| (*name, it)))
             }
             tables::pathless(out, &pool.pathless);
             out.push_str("</section>\n");
@@ -173,9 +174,10 @@ fn one_service(out: &mut String, snapshot: &Snapshot, name: &str) {
         figure(out, name, &grouped(service.sum(value)), false);
     }
     out.push_str("</dl>\n");
-    match service.instances.is_empty() {
-        true => out.push_str("<p class=\"notice\">This service has no instances.</p>"),
-        false => tables::instances(out, "instance", &service.instances),
+    if service.instances.is_empty() {
+        out.push_str("<p class=\"notice\">This service has no instances.</p>")
+    } else {
+        tables::instances(out, "instance", &service.instances)
     }
     out.push_str("</section>\n<section><h2>Paths</h2>\n");
     tables::paths(out, &service.pools);

@@ -144,9 +144,10 @@ impl View<'_> {
             !is_slowing && !matches!(fault, Partial::Lookups(_))
         };
         let has_spare = self.report.failure_tolerance > Some(0);
-        match self.outage.nodes == 3 && self.outage.faults.iter().any(is_fatal) && has_spare {
-            true => Err("says that the cluster can lose a node".to_owned()),
-            false => Ok(()),
+        if self.outage.nodes == 3 && self.outage.faults.iter().any(is_fatal) && has_spare {
+            Err("says that the cluster can lose a node".to_owned())
+        } else {
+            Ok(())
         }
     }
 

@@ -72,9 +72,10 @@ impl Seen {
     }
 
     fn has_no_silent_watch(&self, since: Instant) -> Result<(), String> {
-        match self.has_watch_ended || self.last_event >= Some(since) {
-            true => Ok(()),
-            false => Err("has a silent watch".to_owned()),
+        if self.has_watch_ended || self.last_event >= Some(since) {
+            Ok(())
+        } else {
+            Err("has a silent watch".to_owned())
         }
     }
 }

@@ -86,9 +86,10 @@ impl Ledger {
 
     /// What a linearizable read that begins now must return.
     pub(super) fn expected(&self) -> BTreeSet<Write> {
-        match self.may_lose {
-            true => BTreeSet::new(),
-            false => self.expected.clone(),
+        if self.may_lose {
+            BTreeSet::new()
+        } else {
+            self.expected.clone()
         }
     }
 

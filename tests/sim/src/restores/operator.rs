@@ -73,9 +73,10 @@ impl World {
             .await?;
         for host in self.size.get()..self.setup.voters {
             self.size.set(host + 1);
-            match self.setup.joins {
-                true => self.start(host),
-                false => self.add(0, host).await?,
+            if self.setup.joins {
+                self.start(host)
+            } else {
+                self.add(0, host).await?
             }
             self.take_images(Some(self.epoch.get()));
         }

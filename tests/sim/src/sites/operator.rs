@@ -48,9 +48,10 @@ impl World {
     }
 
     pub(super) fn standby_flags(&self, of: &Site) -> String {
-        let source = match self.setup.follows_archive {
-            true => format!("{URL} --standby-identity {}", self.files.join("key").display()),
-            false => of.client_urls(),
+        let source = if self.setup.follows_archive {
+            format!("{URL} --standby-identity {}", self.files.join("key").display())
+        } else {
+            of.client_urls()
         };
         format!("{} --standby-of {source}", self.archive_flags())
     }

@@ -93,9 +93,10 @@ impl Unwritten {
             // Register before the next check, so that a drop after it wakes the body.
             self.body.register(context.waker());
         }
-        match self.frames.load(SeqCst) >= limit {
-            true => Poll::Pending,
-            false => Poll::Ready(()),
+        if self.frames.load(SeqCst) >= limit {
+            Poll::Pending
+        } else {
+            Poll::Ready(())
         }
     }
 }
@@ -188,9 +189,10 @@ impl WatchBody {
 fn begin(answer: &Answer, data: &mut Vec<u8>) -> Result<(), Status> {
     let length =
         u32::try_from(answer.bytes).map_err(|_| Status::resource_exhausted("the response exceeds 4 GiB"))?;
-    let copied = match answer.bytes < SLICE_BYTES_MIN {
-        true => answer.bytes,
-        false => answer.head.encoded_len(),
+    let copied = if answer.bytes < SLICE_BYTES_MIN {
+        answer.bytes
+    } else {
+        answer.head.encoded_len()
     };
     data.reserve(PREFIX_BYTES + copied);
     data.put_u8(0);

@@ -11,9 +11,10 @@ use kv_tls::pem::{self, PrivateKeyDer, PublicKey};
 /// same file.
 pub(super) fn secret(path: &Path) -> io::Result<Vec<u8>> {
     let secret = kv_input::read(path, pem::FILE_BYTES_MAX)?;
-    match secret.is_empty() {
-        true => Err(io::Error::other("it is empty, so anyone could sign tokens")),
-        false => Ok(secret),
+    if secret.is_empty() {
+        Err(io::Error::other("it is empty, so anyone could sign tokens"))
+    } else {
+        Ok(secret)
     }
 }
 
