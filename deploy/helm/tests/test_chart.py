@@ -1,4 +1,4 @@
-"""The chart's refusals, and its scripts on real nodes. scripts/kube/manifests.py installs it in Kubernetes."""
+"""The chart's refusals, and its scripts on real nodes. scripts/lib/kube/manifests.py installs it in Kubernetes."""
 
 import json
 import re

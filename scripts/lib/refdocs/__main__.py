@@ -1,7 +1,7 @@
 """Fills the templates of the reference with what the sources say.
 
-    PYTHONPATH=scripts python3 -m refdocs write    rewrites the pages
-    PYTHONPATH=scripts python3 -m refdocs check    fails if one is out of date
+    PYTHONPATH=scripts/lib python3 -m refdocs write    rewrites the pages
+    PYTHONPATH=scripts/lib python3 -m refdocs check    fails if one is out of date
 
 A template is Markdown with placeholders such as {{bytes kv-node MAX_ENTRY_BYTES}}. The first word names a function of the page's
 module, and the others are its arguments.

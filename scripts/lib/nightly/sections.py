@@ -31,7 +31,7 @@ TESTS_PER_STEP = 8
 # A shell expression for the program of the latest release, which is built on first use.
 EARLIER_BINARY = f'"${{AGAINST_BINARY:-$(. scripts/lib-cluster.sh && binary_of {EARLIER_RELEASE} ci)}}"'
 BUILD_EARLIER = ["bash", "-c", f"test -x {EARLIER_BINARY}"]
-INSTALL_CLIENTS = ["scripts/outages/programs/install"]
+INSTALL_CLIENTS = ["scripts/lib/outages/programs/install"]
 
 
 def _shuffled(context: Context, names: Iterable[str]) -> list[str]:
@@ -142,7 +142,7 @@ def _chart(context: Context) -> list[Step]:
 
 
 def _arm64(_context: Context) -> list[Step]:
-    return [Step(name, ["scripts/nightly/arm64", name]) for name in ["demo", "formats", "log", "store"]]
+    return [Step(name, ["scripts/lib/nightly/arm64", name]) for name in ["demo", "formats", "log", "store"]]
 
 
 def _fuzzing(context: Context) -> list[Step]:
@@ -227,7 +227,7 @@ SECTIONS = [
     Section("clients", "uses of five clients that survive an outage on etcd must survive it", 5, "outages", _clients, INSTALL_CLIENTS),
     Section("failover", "drills of a primary, a standby and an archive", 6, "drills", _failover),
     Section("runbooks", "each runbook of the manual", 13, "runbooks", _runbooks),
-    Section("arm64", "the demo, formats, log and store under qemu-user", 6, "parts", _arm64, ["scripts/nightly/arm64", "build"]),
+    Section("arm64", "the demo, formats, log and store under qemu-user", 6, "parts", _arm64, ["scripts/lib/nightly/arm64", "build"]),
     Section("fuzzing", "each decoder", 4, _FUZZED, _fuzzing, ["scripts/fuzz", "--build"]),
     Section("etcd", "new sequences of requests, compared with etcd", 2, "sequences", _etcd, ["scripts/oracle", "3.5"]),
     Section("upgrade", "rolling upgrades from the latest release", 2, "upgrades", _upgrade, BUILD_EARLIER),

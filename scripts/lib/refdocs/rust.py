@@ -13,7 +13,7 @@ from functools import cache
 from pathlib import Path
 from typing import TypeVar
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 STRING = r'"(?:[^"\\]|\\[\s\S])*"'
 # Strings, characters and comments are single tokens, because they can contain brackets.
 TOKEN = re.compile(rf"{STRING}|'(?:[^'\\]|\\.)'|//.*|[\s\S]")

@@ -125,4 +125,4 @@ class Errors:
     def check_all_listed(self) -> None:
         if self.unlisted:
             missing = "\n".join(f"| {{{{{name}}}}} | REMEDY |" for name in sorted(self.unlisted))
-            raise Mismatch(f"add these errors to scripts/refdocs/templates/errors.md.in:\n{missing}")
+            raise Mismatch(f"add these errors to scripts/lib/refdocs/templates/errors.md.in:\n{missing}")

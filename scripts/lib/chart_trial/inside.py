@@ -24,7 +24,7 @@ UNSHARE = ["unshare", "--net", "--mount"]
 
 def run(names: list[str], found: dict[str, Path]) -> None:
     """The scenarios must have one family of addresses. `found` has the variables that name programs."""
-    variables = {name: str(path) for name, path in found.items()} | {"PYTHONPATH": str(ROOT / "scripts")}
+    variables = {name: str(path) for name, path in found.items()} | {"PYTHONPATH": str(ROOT / "scripts/lib")}
     call = "import sys; from chart_trial.inside import main; main(sys.argv[1:])"
     child = subprocess.Popen([*UNSHARE, sys.executable, "-B", "-c", call, *names], env=os.environ | variables)
     try:
