@@ -1,9 +1,8 @@
-//! The log of a server: its form, where it goes, and a limit on repeated warnings.
+//! The log of a server: its format, its outputs, and a limit on repeated warnings.
 
 mod file;
 mod json;
 mod limit;
-mod queue;
 
 use std::{
     io::{self, IsTerminal, Write},
@@ -13,7 +12,7 @@ use std::{
 };
 
 use kv_node::cli::LogArgs;
-use kv_process::plain::LogFields;
+use kv_process::{internals::LineQueue, plain::LogFields};
 use tracing::{Level, Metadata};
 use tracing_subscriber::{
     Layer,
@@ -24,18 +23,19 @@ use tracing_subscriber::{
 };
 
 use file::{LogFile, Rotation};
-use queue::Queue;
 
-/// How long a thread waits for the output, which must never cost a leader.
-const PATIENCE: Duration = Duration::from_millis(10);
-/// The same for an error, which may be the last line of the process.
-const ERROR_PATIENCE: Duration = Duration::from_millis(200);
-/// The same at the end of the process.
-const LAST_PATIENCE: Duration = Duration::from_secs(2);
+/// Maximum size of the queued lines. Further ones are dropped.
+const WAITING_BYTES_MAX: usize = 4 << 20;
+/// How long a thread waits for its line to be written. Short, so that a stalled output cannot cause an election.
+const WRITE_TIMEOUT: Duration = Duration::from_millis(10);
+/// The write timeout for an error, which may be the last line of the process.
+const ERROR_WRITE_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long the process waits for queued lines when it exits.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Set once the log has started.
 static LOG: OnceLock<Log> = OnceLock::new();
-static QUEUE: OnceLock<Arc<Queue>> = OnceLock::new();
+static QUEUE: OnceLock<Arc<LineQueue>> = OnceLock::new();
 
 struct Log {
     is_json: bool,
@@ -49,8 +49,8 @@ pub(crate) fn start(filter: Targets, flags: &LogArgs) -> io::Result<()> {
     let mut warnings = Vec::new();
     let log = LOG.get_or_init(|| Log::open(flags, &mut warnings));
     let report = |lines| tracing::warn!(lines, "lines were dropped from this log: its output was too slow");
-    let queue = Queue::start(|line| log.write(line), report)?;
-    let queue = Lines(QUEUE.get_or_init(|| queue), PATIENCE);
+    let queue = LineQueue::start(WAITING_BYTES_MAX, |line| log.write(line), report)?;
+    let queue = Lines(QUEUE.get_or_init(|| queue), WRITE_TIMEOUT);
     // A failed write would be reported to standard error, with a panic if that fails, too.
     let lines = fmt::layer().with_writer(queue).log_internal_errors(false);
     let lines = if log.is_json {
@@ -73,7 +73,7 @@ pub(crate) fn start(filter: Targets, flags: &LogArgs) -> io::Result<()> {
 /// Waits for the last lines, unless the output hangs.
 pub(crate) fn flush() {
     if let Some(queue) = QUEUE.get() {
-        queue.flush(LAST_PATIENCE);
+        queue.flush(FLUSH_TIMEOUT);
     }
 }
 
@@ -154,8 +154,8 @@ impl Log {
     }
 }
 
-/// Adds lines to the queue, and waits for each at most so long.
-struct Lines(&'static Queue, Duration);
+/// Adds lines to the queue, and waits for each up to the given timeout.
+struct Lines(&'static LineQueue, Duration);
 
 impl MakeWriter<'_> for Lines {
     type Writer = Lines;
@@ -166,7 +166,7 @@ impl MakeWriter<'_> for Lines {
 
     fn make_writer_for(&self, event: &Metadata<'_>) -> Lines {
         let is_error = *event.level() == Level::ERROR;
-        Lines(self.0, if is_error { ERROR_PATIENCE } else { self.1 })
+        Lines(self.0, if is_error { ERROR_WRITE_TIMEOUT } else { self.1 })
     }
 }
 

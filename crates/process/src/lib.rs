@@ -25,6 +25,7 @@ pub mod child;
 pub mod duration;
 pub mod lifeline;
 pub mod line_log;
+mod line_queue;
 pub mod log_level;
 pub mod numbers;
 pub mod output;
@@ -53,6 +54,7 @@ use tracing_subscriber::{filter::Targets, layer::SubscriberExt, util::Subscriber
 /// For the other crates of Quorate. It changes without notice.
 #[doc(hidden)]
 pub mod internals {
+    pub use crate::line_queue::LineQueue;
     pub use crate::srv::urls as srv_urls;
     pub use crate::threads::{InvalidThreads, configured_threads, runtime};
 }

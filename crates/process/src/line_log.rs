@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use parking_lot::{Condvar, Mutex};
+use crate::line_queue::LineQueue;
 
 /// Maximum size of the lines that wait to be written. As much again can be on its way to the disk.
 const WAITING_BYTES_MAX: usize = 16 << 20;
@@ -31,17 +31,8 @@ pub struct LineLog {
 
 struct Shared {
     name: &'static str,
-    waiting: Mutex<Waiting>,
-    work: Condvar,
+    queue: Arc<LineQueue>,
     on_loss: Box<dyn Fn(u64) + Send + Sync>,
-}
-
-#[derive(Default)]
-struct Waiting {
-    bytes: Vec<u8>,
-    /// Lines dropped since the last warning.
-    dropped: u64,
-    is_closed: bool,
 }
 
 impl fmt::Debug for LineLog {
@@ -64,8 +55,7 @@ impl LineLog {
         let output = Output::open(path)?;
         let shared = Arc::new(Shared {
             name,
-            waiting: Mutex::default(),
-            work: Condvar::new(),
+            queue: LineQueue::new(WAITING_BYTES_MAX),
             on_loss: Box::new(on_loss),
         });
         let theirs = shared.clone();
@@ -76,21 +66,15 @@ impl LineLog {
 
     /// Adds a line, which ends with its line feed. Never waits for the disk.
     pub fn push(&self, line: &[u8]) {
-        let mut waiting = self.shared.waiting.lock();
-        if waiting.bytes.len() >= WAITING_BYTES_MAX {
-            waiting.dropped += 1;
-            drop(waiting);
-            return (self.shared.on_loss)(1);
+        if !self.shared.queue.push(line, Duration::ZERO) {
+            (self.shared.on_loss)(1);
         }
-        waiting.bytes.extend_from_slice(line);
-        self.shared.work.notify_one();
     }
 }
 
 impl Drop for LineLog {
     fn drop(&mut self) {
-        self.shared.waiting.lock().is_closed = true;
-        self.shared.work.notify_one();
+        self.shared.queue.close();
         if let Some(writer) = self.writer.take() {
             // If the writer panicked, the panic hook has reported it.
             let _ = writer.join();
@@ -99,23 +83,10 @@ impl Drop for LineLog {
 }
 
 impl Shared {
-    /// The waiting lines and the number of dropped ones; `None` at the end.
-    fn take(&self) -> Option<(Vec<u8>, u64)> {
-        let mut waiting = self.waiting.lock();
-        self.work.wait_while(&mut waiting, |waiting| {
-            waiting.bytes.is_empty() && !waiting.is_closed
-        });
-        let taken = (
-            std::mem::take(&mut waiting.bytes),
-            std::mem::take(&mut waiting.dropped),
-        );
-        Some(taken).filter(|(bytes, _)| !bytes.is_empty())
-    }
-
     fn write(&self, mut output: Output) {
         let name = self.name;
         let mut is_failing = false;
-        while let Some((batch, lines)) = self.take() {
+        while let Some((batch, lines)) = self.queue.take_batch() {
             // A failed write may have ended within a line.
             let ended = if is_failing { output.write(b"\n") } else { Ok(()) };
             let written = ended.and_then(|()| output.write(&batch));
@@ -139,7 +110,7 @@ enum Output {
     File {
         path: PathBuf,
         file: File,
-        looked: Instant,
+        checked_at: Instant,
     },
 }
 
@@ -151,7 +122,7 @@ impl Output {
         Ok(Output::File {
             path: path.to_owned(),
             file: append_to(path)?,
-            looked: Instant::now(),
+            checked_at: Instant::now(),
         })
     }
 
@@ -162,9 +133,13 @@ impl Output {
                 stdout.write_all(lines)?;
                 stdout.flush()
             }
-            Output::File { path, file, looked } => {
-                if looked.elapsed() >= ROTATION_INTERVAL {
-                    *looked = Instant::now();
+            Output::File {
+                path,
+                file,
+                checked_at,
+            } => {
+                if checked_at.elapsed() >= ROTATION_INTERVAL {
+                    *checked_at = Instant::now();
                     if has_moved(path, file)? {
                         *file = append_to(path)?;
                     }
