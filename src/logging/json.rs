@@ -1,16 +1,11 @@
 //! Log lines as JSON objects with etcd's fields: `level`, `ts`, `caller` and `msg`, followed by those of the event.
 
-use std::{
-    fmt::{self, Debug},
-    time::SystemTime,
-};
+use std::{fmt, time::SystemTime};
 
 use chrono::{DateTime, SecondsFormat, Utc};
+use kv_process::internals::event_fields;
 use serde_json::Value;
-use tracing::{
-    Event, Level, Subscriber,
-    field::{Field, Visit},
-};
+use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::{
     fmt::{FmtContext, FormatEvent, FormatFields, format::Writer},
     registry::LookupSpan,
@@ -31,7 +26,9 @@ where
             line: site.line().into(),
             others: Vec::new(),
         };
-        event.record(&mut fields);
+        for (name, value) in event_fields::<Value>(event) {
+            fields.add(name, value);
+        }
         let level = match *site.level() {
             Level::ERROR => "error",
             Level::WARN => "warn",
@@ -61,9 +58,8 @@ struct Fields {
 }
 
 impl Fields {
-    fn add(&mut self, field: &Field, value: impl Into<Value>) {
-        let value = value.into();
-        match field.name() {
+    fn add(&mut self, name: &'static str, value: Value) {
+        match name {
             "message" => self.message = value,
             // Events of libraries that use the crate `log` have their origin in fields.
             "log.file" => self.file = value,
@@ -78,31 +74,5 @@ impl Fields {
         let path = self.file.as_str().unwrap_or_default();
         let start = path.rmatch_indices('/').nth(1).map_or(0, |(slash, _)| slash + 1);
         format!("{}:{}", &path[start..], self.line)
-    }
-}
-
-impl Visit for Fields {
-    fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
-        self.add(field, format!("{value:?}"));
-    }
-
-    fn record_str(&mut self, field: &Field, value: &str) {
-        self.add(field, value);
-    }
-
-    fn record_bool(&mut self, field: &Field, value: bool) {
-        self.add(field, value);
-    }
-
-    fn record_i64(&mut self, field: &Field, value: i64) {
-        self.add(field, value);
-    }
-
-    fn record_u64(&mut self, field: &Field, value: u64) {
-        self.add(field, value);
-    }
-
-    fn record_f64(&mut self, field: &Field, value: f64) {
-        self.add(field, value);
     }
 }

@@ -23,6 +23,7 @@
 
 pub mod child;
 pub mod duration;
+mod event_fields;
 pub mod lifeline;
 pub mod line_log;
 mod line_queue;
@@ -54,6 +55,7 @@ use tracing_subscriber::{filter::Targets, layer::SubscriberExt, util::Subscriber
 /// For the other crates of Quorate. It changes without notice.
 #[doc(hidden)]
 pub mod internals {
+    pub use crate::event_fields::event_fields;
     pub use crate::line_queue::LineQueue;
     pub use crate::srv::urls as srv_urls;
     pub use crate::threads::{InvalidThreads, configured_threads, runtime};

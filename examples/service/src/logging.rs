@@ -1,15 +1,14 @@
 //! The log: text for people, or JSON lines for programs that collect the logs of all services.
 
-use std::fmt::{self, Debug};
+use std::fmt;
 use std::io;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use chrono::{SecondsFormat, Utc};
-use kv_process::{errln, plain};
+use kv_process::{errln, internals::event_fields, plain};
 use serde::Serialize;
 use serde_json::{Map, Value};
-use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Subscriber};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, format::Writer};
@@ -107,9 +106,10 @@ where
     N: for<'a> FormatFields<'a> + 'static,
 {
     fn format_event(&self, _: &FmtContext<'_, S, N>, mut out: Writer<'_>, event: &Event<'_>) -> fmt::Result {
-        let mut fields = Fields(Map::new());
-        event.record(&mut fields);
-        let Fields(mut fields) = fields;
+        let mut fields = Map::new();
+        for (name, value) in event_fields::<Value>(event) {
+            fields.insert(name.to_owned(), value);
+        }
         // No name may appear twice.
         for name in ["ts", "level", "host", "request_id", "msg"] {
             if let Some(value) = fields.remove(name) {
@@ -126,39 +126,5 @@ where
         };
         let json = serde_json::to_string(&line).map_err(|_| fmt::Error)?;
         writeln!(out, "{}", plain::json(&json))
-    }
-}
-
-struct Fields(Map<String, Value>);
-
-impl Fields {
-    fn add(&mut self, field: &Field, value: impl Into<Value>) {
-        self.0.insert(field.name().to_owned(), value.into());
-    }
-}
-
-impl Visit for Fields {
-    fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
-        self.add(field, format!("{value:?}"));
-    }
-
-    fn record_str(&mut self, field: &Field, value: &str) {
-        self.add(field, value);
-    }
-
-    fn record_bool(&mut self, field: &Field, value: bool) {
-        self.add(field, value);
-    }
-
-    fn record_i64(&mut self, field: &Field, value: i64) {
-        self.add(field, value);
-    }
-
-    fn record_u64(&mut self, field: &Field, value: u64) {
-        self.add(field, value);
-    }
-
-    fn record_f64(&mut self, field: &Field, value: f64) {
-        self.add(field, value);
     }
 }
