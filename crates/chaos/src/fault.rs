@@ -9,7 +9,7 @@ use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{Build, Cluster, Elections, Part};
+use crate::cluster::{Build, Cluster, Part, metrics::Elections};
 use crate::restore::Restore;
 use crate::upgrade::{self, Features};
 

@@ -5,7 +5,7 @@ use std::fmt;
 use quorate_checkers::history::Record;
 use serde::Serialize;
 
-use crate::cluster::Elections;
+use crate::cluster::metrics::Elections;
 use crate::fault::Injected;
 use crate::gaps::{self, Gap};
 

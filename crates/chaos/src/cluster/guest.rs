@@ -6,16 +6,8 @@
 use anyhow::{Context, bail, ensure};
 
 use super::change::{change_members, remove_member};
-use super::{Body, Cluster, Home, State, guest_list};
+use super::{Body, Cluster, Guest, Home, State, guest_list};
 use crate::finding::Obstacle;
-
-/// A node that this run has added.
-#[derive(Clone)]
-pub(super) struct Guest {
-    name: String,
-    /// The IDs of the members before it was started.
-    earlier: Vec<u64>,
-}
 
 impl Cluster {
     /// Checks that each member is one of the nodes. With a member that is down, a fault could cost the quorum.

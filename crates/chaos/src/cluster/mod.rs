@@ -9,15 +9,17 @@ mod change;
 mod clock;
 mod command;
 mod compose;
+mod container;
 mod damage;
 mod demo;
+mod demo_child;
 mod disk;
 mod disk_copy;
 mod guest;
 pub(crate) mod guest_list;
 mod layout;
 mod members;
-mod metrics;
+pub(crate) mod metrics;
 mod neighbours;
 mod network;
 mod node;
@@ -38,7 +40,6 @@ pub(crate) use clock::library as clock_library;
 pub(crate) use command::run_line;
 use compose::Project;
 pub(crate) use damage::Part;
-pub(crate) use metrics::Elections;
 use node::Body;
 pub(crate) use node::{Node, State, ask_as, asker, config};
 use own::Site;
@@ -57,7 +58,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub(crate) struct Cluster {
     nodes: Vec<Node>,
     home: Home,
-    guest: Option<guest::Guest>,
+    guest: Option<Guest>,
     endpoints: watch::Sender<Vec<Endpoint>>,
 }
 
@@ -69,6 +70,14 @@ enum Home {
     Compose(Project),
     /// `quorate demo`.
     Demo(demo::Demo),
+}
+
+/// A node that this run has added to the user's cluster.
+#[derive(Clone)]
+struct Guest {
+    name: String,
+    /// The IDs of the members before it was started.
+    earlier: Vec<u64>,
 }
 
 /// The address of a node for clients.

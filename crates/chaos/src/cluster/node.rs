@@ -10,8 +10,8 @@ use kv_process::child::Restartable;
 use kv_proto::etcdserverpb::{HashKvResponse, RangeRequest, StatusResponse};
 
 use super::clock::Clock;
-use super::compose::Container;
-use super::demo::Child;
+use super::container::Container;
+use super::demo_child::Child;
 use super::disk::Disk;
 
 /// Timeout for requests about a node's state.

@@ -1,0 +1,134 @@
+//! Controls the Docker container of one node in a Compose project.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+
+use super::command::run;
+use crate::finding::Obstacle;
+
+/// The Compose service of the nodes.
+pub(super) const SERVICE: &str = "kv-node";
+/// The client port in a container.
+const CLIENT_PORT: u16 = 2379;
+/// Pause between two checks whether a container has stopped.
+const EXIT_POLL: Duration = Duration::from_millis(100);
+
+/// The container of a node.
+pub(crate) struct Container {
+    pub(super) id: String,
+    /// The networks that the container was disconnected from.
+    left: Vec<String>,
+}
+
+impl Container {
+    pub(super) fn new(id: &str) -> Container {
+        Container {
+            id: id.to_owned(),
+            left: Vec::new(),
+        }
+    }
+
+    pub(super) fn inspect(&self, format: &str) -> anyhow::Result<String> {
+        run(&["docker", "inspect", "--format", format, &self.id])
+    }
+
+    /// In images of earlier releases, which lack `instance-name`, a member has the host name of its container.
+    pub(super) fn member_name(&self) -> anyhow::Result<String> {
+        run(&["docker", "exec", &self.id, "instance-name"]).or_else(|_| self.inspect("{{.Config.Hostname}}"))
+    }
+
+    pub(super) fn check_running(&self) -> anyhow::Result<()> {
+        let status = self.inspect("{{.State.Status}}")?;
+        let verb = match status.as_str() {
+            "running" => return Ok(()),
+            "paused" => "unpause",
+            _ => "start",
+        };
+        let name = self.inspect("{{.Name}}")?;
+        let name = name.trim_start_matches('/');
+        Err(Obstacle(format!(
+            "{name} is not running ({status}): run `docker {verb} {name}` first"
+        ))
+        .into())
+    }
+
+    /// Keeps Docker from restarting the container when its node exits.
+    pub(crate) fn disable_restarts(&self) -> anyhow::Result<()> {
+        run(&["docker", "update", "--restart=no", &self.id]).map(drop)
+    }
+
+    /// Waits until the container has stopped by itself.
+    pub(crate) async fn wait(&self, within: Duration) -> anyhow::Result<()> {
+        let started = Instant::now();
+        while self.inspect("{{.State.Running}}")? == "true" {
+            ensure!(
+                started.elapsed() < within,
+                "it is still running after {} s",
+                within.as_secs()
+            );
+            tokio::time::sleep(EXIT_POLL).await;
+        }
+        Ok(())
+    }
+
+    /// The client URL, `http://…`.
+    pub(crate) fn client_url(&self) -> anyhow::Result<String> {
+        let addresses = self.inspect("{{range .NetworkSettings.Networks}}{{.IPAddress}} {{end}}")?;
+        let address = addresses.split_whitespace().next();
+        let address = address.with_context(|| format!("container {} has no address", self.id))?;
+        Ok(format!("http://{address}:{CLIENT_PORT}"))
+    }
+
+    /// Sends SIGKILL and waits until the container has stopped.
+    pub(crate) fn kill(&self) -> anyhow::Result<()> {
+        run(&["docker", "kill", &self.id])?;
+        run(&["docker", "wait", &self.id]).map(drop)
+    }
+
+    /// Sends SIGTERM and waits until the container has stopped.
+    pub(crate) fn terminate(&self, within_s: u64) -> anyhow::Result<()> {
+        run(&["docker", "stop", "-t", &within_s.to_string(), &self.id])?;
+        let code = run(&["docker", "wait", &self.id])?;
+        ensure!(code == "0", "it exited with code {code} after SIGTERM");
+        Ok(())
+    }
+
+    /// Restarts the container.
+    pub(crate) fn start(&self) -> anyhow::Result<()> {
+        run(&["docker", "start", &self.id]).map(drop)
+    }
+
+    /// Pauses or resumes the container.
+    pub(crate) fn set_paused(&self, paused: bool) -> anyhow::Result<()> {
+        let what = if paused { "pause" } else { "unpause" };
+        run(&["docker", what, &self.id]).map(drop)
+    }
+
+    /// Removes the container. Its data stays in the shared volume, where the next one can use it.
+    pub(crate) fn remove(&self) -> anyhow::Result<()> {
+        run(&["docker", "rm", "-f", "-v", &self.id]).map(drop)
+    }
+
+    /// Disconnects the container from all networks.
+    pub(crate) fn disconnect(&mut self) -> anyhow::Result<()> {
+        let networks = self.inspect("{{range $name, $_ := .NetworkSettings.Networks}}{{$name}} {{end}}")?;
+        for network in networks.split_whitespace() {
+            run(&["docker", "network", "disconnect", network, &self.id])?;
+            self.left.push(network.to_owned());
+        }
+        Ok(())
+    }
+
+    /// Reconnects the container to its networks, with the alias that other nodes look up. Returns whether it had
+    /// been disconnected.
+    pub(crate) fn reconnect(&mut self) -> anyhow::Result<bool> {
+        let left = std::mem::take(&mut self.left);
+        for network in &left {
+            run(&[
+                "docker", "network", "connect", "--alias", SERVICE, network, &self.id,
+            ])?;
+        }
+        Ok(!left.is_empty())
+    }
+}
