@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use quorate_checkers::history::Record;
 
 use super::timeline::{Slice, Timeline};
-use super::{Summary, words};
+use super::{Summary, checked_items, words};
 use crate::fault::{Injected, Said};
 
 /// Width of the timeline.
@@ -263,10 +263,9 @@ fn check_table(summary: &Summary) -> String {
         let class = if word == "ok" { "ok" } else { "bad" };
         let _ = write!(
             table,
-            "<tr><td class={class}>{word}<td>{}<td class=n>{} {}<td><pre>{}</pre>",
+            "<tr><td class={class}>{word}<td>{}<td class=n>{}<td><pre>{}</pre>",
             escape(&check.checker),
-            check.checked,
-            escape(&check.of),
+            escape(&checked_items(check)),
             escape(detail),
         );
     }

@@ -173,13 +173,23 @@ impl Summary {
         }
         for check in &self.checks {
             let (word, detail) = words(&check.verdict);
-            outln!("  {word:<9}  {} ({} {})", check.checker, check.checked, check.of);
+            outln!("  {word:<9}  {} ({})", check.checker, checked_items(check));
             for line in detail.lines() {
                 outln!("               {line}");
             }
         }
         outln!("{}", self.verdict());
     }
+}
+
+/// The number and kind of items that a check covered, such as `1 fault` or `2 faults`.
+fn checked_items(check: &Check) -> String {
+    let noun = match (check.checked, check.of.as_str()) {
+        (1, "hashes") => "hash",
+        (1, noun) => noun.strip_suffix('s').unwrap_or(noun),
+        (_, noun) => noun,
+    };
+    format!("{} {noun}", check.checked)
 }
 
 /// A verdict in one word, and its explanation.
@@ -224,4 +234,21 @@ pub(crate) fn write(
     let mut file = create("report.html")?;
     file.write_all(html::page(summary, history).as_bytes())?;
     Ok(file.flush()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::finding::finding;
+
+    #[test]
+    fn one_checked_item_is_in_the_singular() {
+        let shown = |count, noun| checked_items(&finding("", count, noun, Ok(())));
+        assert_eq!(shown(0, "faults"), "0 faults");
+        assert_eq!(shown(1, "faults"), "1 fault");
+        assert_eq!(shown(2, "faults"), "2 faults");
+        assert_eq!(shown(1, "hashes"), "1 hash");
+        assert_eq!(shown(1, "leases"), "1 lease");
+        assert_eq!(shown(1, "cluster"), "1 cluster");
+    }
 }
