@@ -112,7 +112,10 @@ impl Reader<'_> {
         loop {
             let answer = self.range(start, prefix_end(index).into(), count).await?;
             let Some(last) = answer.kvs.last() else {
-                return self.scan(cursor, wanted).await;
+                if self.is_incomplete(index).await? {
+                    return self.scan(cursor, wanted).await;
+                }
+                return Ok(found);
             };
             start = after(&last.key);
             checked += answer.kvs.len();
@@ -136,6 +139,16 @@ impl Reader<'_> {
             }
             count = CHECKED_MAX;
         }
+    }
+
+    /// Whether an index has fewer rows than there are names, as after its deletion. Names registered since then have rows, so a
+    /// deleted index need not be empty.
+    async fn is_incomplete(&mut self, index: &'static str) -> Result<bool, StoreError> {
+        let rows = self
+            .range(Bytes::from(index), prefix_end(index).into(), 1)
+            .await?
+            .count;
+        Ok(u64::try_from(rows).unwrap_or(0) < self.total().await?)
     }
 
     /// The oldest-first index has no values. Returns the same rows of the other index, oldest first.

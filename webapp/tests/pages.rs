@@ -302,6 +302,29 @@ async fn names_stay_listed_after_a_range_deletion_has_removed_the_indexes() {
 }
 
 #[tokio::test]
+async fn a_cursor_beyond_the_end_of_the_index_reads_all_names_only_if_rows_are_missing() {
+    let (store, web) = start().await;
+    for id in 1..=20 {
+        store_name(&store, &format!("n{id}"), id);
+    }
+    let others = store.values("names/by-time");
+    store_name(&store, "n0", 0);
+    let older = link(&web.page("/").await.1, "Older →").unwrap();
+    for row in store.values("names/by-time") {
+        if !others.contains(&row) {
+            store.delete(&row.0);
+        }
+    }
+    assert_eq!(listed(&web.page(&older).await.1), ["n0"]);
+
+    store.delete("names/by-name/n0");
+    store.take_ranges();
+    assert!(listed(&web.page(&older).await.1).is_empty());
+    let ranges = store.take_ranges();
+    assert!(ranges.iter().all(|keys| *keys <= 1), "{ranges:?}");
+}
+
+#[tokio::test]
 async fn pages_are_full_in_both_directions_however_many_names_are_deleted() {
     for step in [2_u128, 400] {
         let (store, web) = start().await;
