@@ -17,7 +17,8 @@ const FORGIVE_AFTER: Duration = Duration::from_secs(30);
 /// use quorate_client::{Breaker, BreakerRules, Circuit};
 /// use std::time::{Duration, Instant};
 ///
-/// let (mut breaker, start) = (Breaker::new(BreakerRules::default()), Instant::now());
+/// let mut breaker = Breaker::new(BreakerRules::default());
+/// let start = Instant::now();
 /// for _ in 0..5 {
 ///     assert!(breaker.admits(start));
 ///     breaker.failed(start);

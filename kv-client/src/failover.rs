@@ -152,7 +152,9 @@ where
             }
             () = sleep_until(next_launch), if !queue.is_empty() => {
                 if let Some(index) = queue.pop() {
-                    let (connection, deadline, call) = (pool.connection(index), record.deadline, &call);
+                    let connection = pool.connection(index);
+                    let deadline = record.deadline;
+                    let call = &call;
                     let began = Instant::now();
                     running.push(async move { (index, began, attempt(pool, connection, deadline, call).await) });
                     running_on.push((index, began));

@@ -50,7 +50,9 @@ impl Cluster {
         };
         if served.is_none_or(|id| !is_kept(id)) {
             *served = of_seed;
-            if let (true, Some(id)) = (*served != before, *served) {
+            if *served != before
+                && let Some(id) = *served
+            {
                 tracing::info!(cluster_id = %format_args!("{id:x}"), "cluster chosen");
             }
         }

@@ -127,7 +127,8 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn lookups_agree_with_covers(path in "/|(/[a0-]{1,2}){1,3}", other in "/|(/[a0-]{1,2}){1,3}", request in "[a0/é-]{0,8}") {
-            let (path, other): (Path, Path) = (path.parse().unwrap(), other.parse().unwrap());
+            let path: Path = path.parse().unwrap();
+            let other: Path = other.parse().unwrap();
             for request in [request.clone(), format!("{}{request}", path.0)] {
                 assert_eq!(covering(&request).any(|it| it == path.0), path.covers(&request));
             }

@@ -291,7 +291,9 @@ mod tests {
         fn every_name_is_delivered_exactly_once(steps in prop::collection::vec((1_i64..3, 0_u8..4), 1..2000)) {
             let names = Names::default();
             names.begin(0);
-            let (mut revision, mut heard, mut written) = (0, Vec::new(), Vec::new());
+            let mut revision = 0;
+            let mut heard = Vec::new();
+            let mut written = Vec::new();
             let mut after = 0;
             for (by, listens) in steps {
                 revision += by;

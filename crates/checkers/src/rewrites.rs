@@ -130,7 +130,7 @@ pub fn check(requests: &[(Rewrite, Ending)], writes: &Writes) -> Result<(), Stri
                 true
             }
         };
-        if let (false, Ending::Wrote(revision) | Ending::Needless(revision)) = (is_right, ending) {
+        if !is_right && let Ending::Wrote(revision) | Ending::Needless(revision) = ending {
             return Err(format!(
                 "{rewrite:?}: {ending:?}, but the keys are {:?} then",
                 model.at(*revision)

@@ -109,7 +109,8 @@ impl Payments {
                 if started.insert(task.revision) {
                     let payments = Arc::clone(self);
                     let leadership = Arc::clone(&leadership);
-                    let (task, id) = (task.clone(), task.value.request_id.clone());
+                    let id = task.value.request_id.clone();
+                    let task = task.clone();
                     let finished = async move { payments.finish(&task, &leadership).await };
                     working.spawn(RequestId::scope(id, finished));
                 }

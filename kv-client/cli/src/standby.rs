@@ -178,15 +178,15 @@ impl Session {
             .promotion_error
             .as_deref()
             .unwrap_or("its leader has changed");
-        let hint = match is_forced {
-            true => "run this again".to_owned(),
-            false if is_fenced => {
-                "see `status` on the other cluster; if that is lost, add --force here".to_owned()
-            }
-            false => format!(
+        let hint = if is_forced {
+            "run this again".to_owned()
+        } else if is_fenced {
+            "see `status` on the other cluster; if that is lost, add --force here".to_owned()
+        } else {
+            format!(
                 "run this again; if the primary is lost, add --force: {}",
                 missing(&report)
-            ),
+            )
         };
         Ok(Failure::new(
             Exit::Other,

@@ -233,9 +233,11 @@ proptest! {
     #[test]
     fn no_page_is_older_than_the_last_write(steps in prop::collection::vec(0..4_usize, 0..40)) {
         let cache = Cache::default();
-        let (reader, writer) = (Client::get(&[]), Client::new(Method::PUT, "/items/7?a=b", &[]));
+        let reader = Client::get(&[]);
+        let writer = Client::new(Method::PUT, "/items/7?a=b", &[]);
         let mut reads = [None, None, None];
-        let (mut stored, mut expected) = (0, None);
+        let mut stored = 0;
+        let mut expected = None;
         for step in steps {
             match reads.get_mut(step).map(Option::take) {
                 Some(None) => reads[step] = Some((reader.slot(&cache), stored)),

@@ -372,18 +372,16 @@ impl Discovery {
         });
         let mut ignored = 0;
         for (addr, found) in wanted {
-            match self.entries.contains_key(&addr) {
-                true => self.update(found),
-                false if self.entries.len() < BACKENDS_MAX => self.add(found),
-                false => match &found.announcement {
-                    Some(announcement) => {
-                        let reason = format!(
-                            "the service has reached the limit of {BACKENDS_MAX} addresses for a path"
-                        );
-                        self.rejected.push(self.config.reject(announcement, &reason));
-                    }
-                    None => ignored += 1,
-                },
+            if self.entries.contains_key(&addr) {
+                self.update(found);
+            } else if self.entries.len() < BACKENDS_MAX {
+                self.add(found);
+            } else if let Some(announcement) = &found.announcement {
+                let reason =
+                    format!("the service has reached the limit of {BACKENDS_MAX} addresses for a path");
+                self.rejected.push(self.config.reject(announcement, &reason));
+            } else {
+                ignored += 1;
             }
         }
         // This runs every second.

@@ -209,7 +209,9 @@ mod tests {
     fn a_rejection_is_listed_while_anybody_holds_it() {
         let all = Arc::new(Rejections::default());
         let report = |key| all.report(Part::Key, Some("web"), key, "wrong");
-        let (a, again, b) = (report("a"), report("a"), report("b"));
+        let a = report("a");
+        let again = report("a");
+        let b = report("b");
         drop(a);
         assert_eq!(all.lines(), ["a b: wrong"]);
         drop(again);

@@ -166,16 +166,11 @@ fn as_table(listed: &[(Vec<Span>, Timeline)], default: Option<u32>) -> String {
             first, last, backups, ..
         } in spans
         {
-            let (from, to, revisions) = (
+            rows.add_row([
+                timeline.number.to_string(),
                 time::local(first.unix_ms),
                 time::local(last.unix_ms),
                 format!("{} to {}", first.revision, last.revision),
-            );
-            rows.add_row([
-                timeline.number.to_string(),
-                from,
-                to,
-                revisions,
                 backups.to_string(),
             ]);
         }

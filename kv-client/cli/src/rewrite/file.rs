@@ -47,14 +47,14 @@ pub(super) fn import(path: &Path, prune: bool, prefix: Option<&Bytes>) -> Result
     let hint = "import reads the JSON of `export`, `etcdctl get -w json` and `consul kv export`";
     let progress = progress("reading");
     progress.set_length(path.metadata().map_or(0, |file| file.len()));
-    let mut input: Box<dyn Read> = match path == Path::new("-") {
-        true if SharedStdin::has_commands() => {
+    let mut input: Box<dyn Read> = if path == Path::new("-") {
+        if SharedStdin::has_commands() {
             return Err(bad("standard input is already used for commands", "name a file"));
         }
-        true => Box::new(io::stdin().lock()),
-        false => Box::new(
-            progress.wrap_read(std::fs::File::open(path).map_err(|error| bad(&error.to_string(), hint))?),
-        ),
+        Box::new(io::stdin().lock())
+    } else {
+        let file = std::fs::File::open(path).map_err(|error| bad(&error.to_string(), hint))?;
+        Box::new(progress.wrap_read(file))
     };
     let mut head = Vec::new();
     let begun = input.by_ref().take(HEAD_BYTES as u64).read_to_end(&mut head);

@@ -55,7 +55,8 @@ impl Session {
                     let Some(line) = line.transpose().map_err(unreadable)? else { continue };
                     match parse(&line, &mut parser) {
                         Ok(Line::Watch(args)) => {
-                            let (asked, bytes) = (progress.subscribe(), line.len());
+                            let asked = progress.subscribe();
+                            let bytes = line.len();
                             running.push(async move { (self.watch_one(&args, asked).await, bytes) });
                             running_bytes += bytes;
                             check_limits(running.len(), running_bytes)?;
