@@ -16,9 +16,9 @@ use quorate_checkers::{Check, Fault as CheckedFault, Settings, Verdict};
 
 use crate::{
     abilities::{Abilities, Cutting},
-    cluster::{Cluster, Plan, Software, ask_as, is_in_memory, this_program},
+    cluster::{Cluster, Plan, Software, is_in_memory, set_credentials, this_program},
     fault::Injected,
-    kind::{Kind, Wishes},
+    kind::{FaultOptions, Kind},
     minio::Minio,
     partition::{RING_NODES_MIN, Shape},
     report::{self, Conclusion, RunInfo, Summary},
@@ -177,7 +177,7 @@ async fn try_run(fault: Kind, args: &Args, shutdown: impl Future<Output = ()>) -
     let schedule = Schedule {
         kind: fault,
         abilities,
-        wishes: Wishes {
+        options: FaultOptions {
             shape: args.shape,
             spinning: args.spinning,
             busy_ms: 1_000 * args.seconds.unwrap_or(BUSY_S),
@@ -300,7 +300,7 @@ fn tidy_up(args: &Args, dir: &Path) -> anyhow::Result<()> {
 /// Starts or finds the cluster for the faults, and waits until it serves requests.
 async fn cluster(args: &Args, abilities: Abilities, dir: &Path) -> anyhow::Result<Cluster> {
     if args.compose || args.demo.is_some() {
-        ask_as(args.login.credentials()?);
+        set_credentials(args.login.credentials()?);
     }
     if args.compose {
         return Cluster::compose().await.context(UNTOUCHED);

@@ -13,11 +13,11 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::cluster::{Endpoint, config};
-use crate::fault::{Injected, Said, What};
+use crate::fault::{FaultKind, Injected, StatusFinding};
 use crate::finding::finding;
 use crate::workload::Recorder;
 
-/// A fault that lasts longer must be named within this time, and its finding must go as quickly.
+/// The status must report a lasting fault within this time, and clear the finding as quickly after the fault has ended.
 pub(crate) const WITHIN: Duration = Duration::from_secs(15);
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -30,9 +30,9 @@ const BROKEN: &[&str] = &[
 
 /// Asks every node for its findings, at intervals.
 pub(crate) struct Diagnoses {
-    /// Those of the latest round.
-    latest: watch::Receiver<Vec<Said>>,
-    task: JoinHandle<Vec<Said>>,
+    /// The findings of the latest polling round.
+    latest: watch::Receiver<Vec<StatusFinding>>,
+    task: JoinHandle<Vec<StatusFinding>>,
 }
 
 impl Diagnoses {
@@ -58,8 +58,8 @@ impl Diagnoses {
         Ok(())
     }
 
-    /// Everything that was said, in the order of time.
-    pub(crate) async fn stop(self) -> anyhow::Result<Vec<Said>> {
+    /// Stops polling, and returns all findings in chronological order.
+    pub(crate) async fn stop(self) -> anyhow::Result<Vec<StatusFinding>> {
         drop(self.latest);
         Ok(self.task.await?)
     }
@@ -68,8 +68,8 @@ impl Diagnoses {
 async fn record(
     endpoints: watch::Receiver<Vec<Endpoint>>,
     recorder: Recorder,
-    latest: watch::Sender<Vec<Said>>,
-) -> Vec<Said> {
+    latest: watch::Sender<Vec<StatusFinding>>,
+) -> Vec<StatusFinding> {
     let mut all = Vec::new();
     loop {
         let asked: Vec<_> = endpoints
@@ -78,7 +78,7 @@ async fn record(
             .map(|it| ask(it.url.clone(), &recorder))
             .collect();
         let round = async { tokio::join!(join_all(asked), tokio::time::sleep(INTERVAL)).0 };
-        let mut round: Vec<Said> = tokio::select! {
+        let mut round: Vec<StatusFinding> = tokio::select! {
             round = round => round.into_iter().flatten().flatten().collect(),
             () = latest.closed() => return all,
         };
@@ -88,7 +88,7 @@ async fn record(
     }
 }
 
-async fn ask(url: String, recorder: &Recorder) -> Option<Vec<Said>> {
+async fn ask(url: String, recorder: &Recorder) -> Option<Vec<StatusFinding>> {
     let mut config = config([&url]);
     config.dial_timeout = INTERVAL;
     config.request_timeout = 3 * INTERVAL;
@@ -99,14 +99,14 @@ async fn ask(url: String, recorder: &Recorder) -> Option<Vec<Said>> {
         let members = cluster.members.iter().filter(|member| ids.contains(&member.id));
         members.map(|member| member.name.clone()).collect()
     };
-    let said = |found: &Finding| Said {
+    let said = |found: &Finding| StatusFinding {
         at_ns: recorder.now_ns(),
         code: found.code.clone(),
         text: found.problem.text.clone(),
         culprits: names(&found.culprits),
         suspects: names(&found.suspects),
     };
-    // The load causes that one, and not a fault.
+    // The workload causes `never-compacted` even without a fault.
     Some(
         findings
             .iter()
@@ -116,8 +116,8 @@ async fn ask(url: String, recorder: &Recorder) -> Option<Vec<Said>> {
     )
 }
 
-/// Gives each fault the first of each finding that came up during it.
-pub(crate) fn assign(faults: &mut [Injected], all: &[Said]) {
+/// Attaches to each fault the first occurrence of each finding reported during it.
+pub(crate) fn assign(faults: &mut [Injected], all: &[StatusFinding]) {
     for fault in faults {
         let mut seen = BTreeSet::new();
         let during = all
@@ -130,41 +130,41 @@ pub(crate) fn assign(faults: &mut [Injected], all: &[Said]) {
     }
 }
 
-/// The codes that name a fault, and the nodes that it is at: none if it is at all of them. `None` for what does not last, or does no harm.
-fn expected(what: &What) -> Option<(&'static [&'static str], Vec<&String>)> {
+/// The finding codes that identify a fault, and the affected nodes (empty if all are affected). `None` for transient or harmless faults.
+fn expected(what: &FaultKind) -> Option<(&'static [&'static str], Vec<&String>)> {
     Some(match what {
-        What::Kill(victim) => (&["member-down", "member-unreachable"], vec![&victim.node]),
-        What::Pause(victim) => (&["member-hangs"], vec![&victim.node]),
-        What::Disconnect(victim) => (BROKEN, vec![&victim.node]),
-        What::Partition { silences, .. } => (
+        FaultKind::Kill(victim) => (&["member-down", "member-unreachable"], vec![&victim.node]),
+        FaultKind::Pause(victim) => (&["member-hangs"], vec![&victim.node]),
+        FaultKind::Disconnect(victim) => (BROKEN, vec![&victim.node]),
+        FaultKind::Partition { silences, .. } => (
             BROKEN,
             silences.iter().flat_map(|(from, to)| [from, to]).collect(),
         ),
-        What::Loss { .. } => (&["link-loses-packets"], Vec::new()),
-        What::Clock {
+        FaultKind::Loss { .. } => (&["link-loses-packets"], Vec::new()),
+        FaultKind::Clock {
             victim,
             strobe: false,
             ..
         } => (&["clock-skew"], vec![&victim.node]),
-        What::SlowDisk {
+        FaultKind::SlowDisk {
             victim,
             frozen_ms: 500..,
             ..
         } => (&["disk-slow", "disk-stalled"], vec![&victim.node]),
-        What::FullDisk(victim) => (&["disk-full"], vec![&victim.node]),
+        FaultKind::FullDisk(victim) => (&["disk-full"], vec![&victim.node]),
         _ => return None,
     })
 }
 
 /// Whether there is something that the status must say about this fault, if it lasts.
-pub(crate) fn has_diagnosis(what: &What) -> bool {
+pub(crate) fn has_diagnosis(what: &FaultKind) -> bool {
     expected(what).is_some()
 }
 
-/// In a partition, each side is as sound as the other, unless it is a majority.
-fn is_sound(name: &String, what: &What, nodes: usize, at: &[&String]) -> bool {
+/// Whether the status must not blame this node. In a partition, that holds only for nodes that still reach a majority.
+fn is_healthy(name: &String, what: &FaultKind, nodes: usize, at: &[&String]) -> bool {
     match what {
-        What::Partition { silences, .. } => {
+        FaultKind::Partition { silences, .. } => {
             let others = silences.iter().filter(|(from, to)| from == name || to == name);
             let others: BTreeSet<_> = others
                 .map(|(from, to)| if from == name { to } else { from })
@@ -179,10 +179,10 @@ fn judge(fault: &Injected, nodes: usize) -> anyhow::Result<()> {
     let Some((codes, at)) = expected(&fault.fault.what) else {
         return Ok(());
     };
-    let names_it = |said: &&Said| {
+    let names_it = |said: &&StatusFinding| {
         let mut named = said.culprits.iter().chain(&said.suspects);
         let is_there = match fault.fault.what {
-            What::Partition { .. } | What::Loss { .. } => {
+            FaultKind::Partition { .. } | FaultKind::Loss { .. } => {
                 named.all(|name| at.is_empty() || at.contains(&name))
             }
             _ => said.culprits.iter().eq(at.iter().copied()),
@@ -202,17 +202,17 @@ fn judge(fault: &Injected, nodes: usize) -> anyhow::Result<()> {
         after.as_secs_f64()
     );
     for said in &fault.diagnosis {
-        let sound = said
+        let healthy = said
             .culprits
             .iter()
-            .filter(|name| is_sound(name, &fault.fault.what, nodes, &at));
-        let sound: Vec<&String> = sound.collect();
-        ensure!(sound.is_empty(), "it blames {}: {}", list(&sound), said.text);
+            .filter(|name| is_healthy(name, &fault.fault.what, nodes, &at));
+        let healthy: Vec<&String> = healthy.collect();
+        ensure!(healthy.is_empty(), "it blames {}: {}", list(&healthy), said.text);
     }
     Ok(())
 }
 
-/// The check of a run whose faults have lasted. `ended` says whether the findings of each have gone with it.
+/// Checks the findings against the injected faults. `ended` says whether the findings were cleared after each fault.
 pub(crate) fn check(faults: &[Injected], nodes: usize, ended: anyhow::Result<()>) -> Check {
     let judged = |fault: &Injected| judge(fault, nodes).with_context(|| fault.words.clone());
     finding(
@@ -234,7 +234,7 @@ mod tests {
     #[test]
     fn a_diagnosis_must_be_right_and_in_time() {
         let verdict = |findings: &[(u64, &str, &str)]| {
-            let said = |(second, code, culprit): &(u64, &str, &str)| Said {
+            let said = |(second, code, culprit): &(u64, &str, &str)| StatusFinding {
                 at_ns: second * 1_000_000_000,
                 code: (*code).to_owned(),
                 text: String::new(),
@@ -247,7 +247,7 @@ mod tests {
             };
             let fault = Injected {
                 fault: Fault {
-                    what: What::Pause(victim),
+                    what: FaultKind::Pause(victim),
                     hold_ms: 20_000,
                 },
                 words: String::new(),

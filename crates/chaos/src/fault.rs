@@ -17,10 +17,10 @@ use crate::upgrade::{self, Features};
 const STROBE: Duration = Duration::from_secs(2);
 
 /// Interval between checks for an interruption by the user.
-const LOOK: Duration = Duration::from_secs(1);
+const INTERRUPT_POLL: Duration = Duration::from_secs(1);
 /// Interval between progress messages during long faults.
 const PROGRESS: Duration = Duration::from_secs(15);
-/// In a smaller cluster, a guest is not made a voter: if the run were killed, the quorum could go with it.
+/// In a smaller cluster, a guest is not made a voter: killing the run, and with it the guest, could cost the quorum.
 const NODES_FOR_VOTING_GUEST_MIN: usize = 3;
 
 /// The node affected by a fault.
@@ -45,7 +45,7 @@ pub(crate) struct View {
 pub(crate) struct Fault {
     /// The kind of fault, with its parameters.
     #[serde(flatten)]
-    pub(crate) what: What,
+    pub(crate) what: FaultKind,
     /// The duration in milliseconds.
     pub(crate) hold_ms: u64,
 }
@@ -53,7 +53,7 @@ pub(crate) struct Fault {
 /// The kind of a fault, with its parameters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
-pub(crate) enum What {
+pub(crate) enum FaultKind {
     /// A node is killed with SIGKILL and restarted.
     Kill(Victim),
     /// A node is stopped with SIGSTOP and continued with SIGCONT.
@@ -121,7 +121,7 @@ pub(crate) enum What {
     },
     /// The server of the archive is stopped with SIGSTOP, and continued. Then the leader is killed and restarted.
     PauseArchive {
-        /// If there is one, it is killed while its upload waits instead, which then arrives late.
+        /// If set, this leader is instead killed while its upload is blocked, so that the upload arrives late.
         leader: Option<Victim>,
     },
     /// All nodes are killed, and restored from the archive, see `loss`.
@@ -150,12 +150,12 @@ pub(crate) struct Injected {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) elections: Option<Elections>,
     /// What `quorate status` said meanwhile.
-    pub(crate) diagnosis: Vec<Said>,
+    pub(crate) diagnosis: Vec<StatusFinding>,
 }
 
 /// A finding of the status, with names in place of IDs.
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct Said {
+pub(crate) struct StatusFinding {
     /// When, in nanoseconds since the run began.
     pub(crate) at_ns: u64,
     pub(crate) code: String,
@@ -166,7 +166,7 @@ pub(crate) struct Said {
 
 /// Additional results of a fault.
 #[derive(Debug, Default)]
-pub(crate) struct Course {
+pub(crate) struct FaultEffects {
     /// What happened, as text.
     pub(crate) note: Option<String>,
     /// The elections during a fault that should not cause any.
@@ -174,12 +174,12 @@ pub(crate) struct Course {
 }
 
 impl Fault {
-    /// This fault for a cluster of the user with this many nodes, none of which may be removed. A guest that is removed
-    /// leads in every second round.
+    /// Adapts this fault to a user's cluster of `nodes` nodes, none of which may be removed. A guest is removed instead, and
+    /// is the leader in every second round.
     pub(crate) fn sparing_members(self, nodes: usize, round: usize) -> Fault {
         let what = match self.what {
-            What::RemoveNode(_) if nodes < NODES_FOR_VOTING_GUEST_MIN => What::AddNode,
-            What::RemoveNode(_) => What::RemoveGuest(Victim {
+            FaultKind::RemoveNode(_) if nodes < NODES_FOR_VOTING_GUEST_MIN => FaultKind::AddNode,
+            FaultKind::RemoveNode(_) => FaultKind::RemoveGuest(Victim {
                 node: "guest".to_owned(),
                 leads: round % 2 == 1,
             }),
@@ -195,59 +195,59 @@ impl Fault {
         cluster: &mut Cluster,
         interrupted: &Cell<bool>,
         features: Option<&mut Features>,
-    ) -> anyhow::Result<Course> {
+    ) -> anyhow::Result<FaultEffects> {
         let hold = Duration::from_millis(self.hold_ms);
-        let mut course = Course::default();
+        let mut effects = FaultEffects::default();
         match &self.what {
-            What::Kill(victim) => {
+            FaultKind::Kill(victim) => {
                 let seconds = kill_and_restart(cluster, &victim.node, hold).await?.as_secs_f64();
-                course.note = Some(format!("serves requests again {seconds:.1} s after the kill"));
+                effects.note = Some(format!("serves requests again {seconds:.1} s after the kill"));
             }
-            What::Pause(victim) => {
+            FaultKind::Pause(victim) => {
                 cluster.set_paused(&victim.node, true)?;
                 tokio::time::sleep(hold).await;
                 cluster.set_paused(&victim.node, false)?;
             }
-            What::AddNode if !cluster.is_own() => {
+            FaultKind::AddNode if !cluster.is_own() => {
                 cluster.add_guest(false).await?;
                 tokio::time::sleep(hold).await;
                 cluster.remove_guest().await?;
             }
-            What::RemoveGuest(victim) => remove_voting_guest(cluster, victim.leads, hold).await?,
-            What::AddNode => {
+            FaultKind::RemoveGuest(victim) => remove_voting_guest(cluster, victim.leads, hold).await?,
+            FaultKind::AddNode => {
                 let added = cluster.add_node(Build::First).await?;
                 cluster.serves().await?;
                 tokio::time::sleep(hold).await;
                 cluster.remove_node(&added).await?;
             }
-            What::RemoveNode(victim) => {
+            FaultKind::RemoveNode(victim) => {
                 cluster.remove_node(&victim.node).await?;
                 tokio::time::sleep(hold).await;
                 cluster.add_node(Build::First).await?;
             }
-            What::Partition { silences, .. } => {
+            FaultKind::Partition { silences, .. } => {
                 cluster.drop_packets(silences, 0)?;
                 tokio::time::sleep(hold).await;
                 cluster.drop_packets(&[], 0)?;
             }
-            What::Disconnect(victim) => {
+            FaultKind::Disconnect(victim) => {
                 cluster.disconnect(&victim.node)?;
                 tokio::time::sleep(hold).await;
                 cluster.reconnect(&victim.node)?;
             }
-            What::Loss { percent } => {
+            FaultKind::Loss { percent } => {
                 cluster.drop_packets(&[], *percent)?;
                 tokio::time::sleep(hold).await;
                 cluster.drop_packets(&[], 0)?;
             }
-            What::Clock {
+            FaultKind::Clock {
                 victim,
                 offset_s,
                 strobe,
             } => {
                 move_clock(cluster, &victim.node, *offset_s, *strobe, hold).await?;
             }
-            What::SlowDisk {
+            FaultKind::SlowDisk {
                 victim,
                 frozen_ms,
                 thawed_ms,
@@ -260,12 +260,12 @@ impl Fault {
                     tokio::time::sleep(Duration::from_millis(*thawed_ms)).await;
                 }
             }
-            What::FullDisk(victim) => {
+            FaultKind::FullDisk(victim) => {
                 cluster.set_disk_full(&victim.node, true)?;
                 tokio::time::sleep(hold).await;
                 cluster.set_disk_full(&victim.node, false)?;
             }
-            What::Corrupt {
+            FaultKind::Corrupt {
                 victim,
                 part,
                 bits,
@@ -276,20 +276,20 @@ impl Fault {
                 let flipped = cluster.damage(&victim.node, *part, *bits, &mut rng)?;
                 tokio::time::sleep(hold).await;
                 let after = cluster.start_damaged(&victim.node).await?;
-                course.note = Some(format!("{after} (flipped: {flipped})"));
+                effects.note = Some(format!("{after} (flipped: {flipped})"));
             }
-            What::RestoreDisks(restore) => restore.run(cluster, hold).await?,
-            What::Busy { spinning, writing } => {
+            FaultKind::RestoreDisks(restore) => restore.run(cluster, hold).await?,
+            FaultKind::Busy { spinning, writing } => {
                 let neighbours = cluster.crowd(*spinning, *writing)?;
                 let elections = watch_elections(cluster, hold, interrupted).await?;
                 neighbours.end().await?;
-                course.elections = Some(elections);
+                effects.elections = Some(elections);
                 let early = if interrupted.get() { " (interrupted)" } else { "" };
-                course.note = Some(format!("{elections}{early}"));
+                effects.note = Some(format!("{elections}{early}"));
             }
-            What::PauseArchive { leader } => pause_archive(cluster, leader.as_ref(), hold).await?,
-            What::LoseCluster => unreachable!("no schedule has it, because it ends the run"),
-            What::RollingRestart => {
+            FaultKind::PauseArchive { leader } => pause_archive(cluster, leader.as_ref(), hold).await?,
+            FaultKind::LoseCluster => unreachable!("no schedule has it, because it ends the run"),
+            FaultKind::RollingRestart => {
                 for node in cluster.names() {
                     cluster.terminate(&node).await?;
                     cluster.start_node(&node)?;
@@ -297,10 +297,10 @@ impl Fault {
                     tokio::time::sleep(hold).await;
                 }
             }
-            What::Upgrade { order } => upgrade::run(cluster, order, hold, features).await?,
+            FaultKind::Upgrade { order } => upgrade::run(cluster, order, hold, features).await?,
         }
         cluster.is_whole().await?;
-        Ok(course)
+        Ok(effects)
     }
 }
 
@@ -354,7 +354,7 @@ async fn watch_elections(
     let began = Instant::now();
     let mut last_report = began;
     while began.elapsed() < hold && !interrupted.get() {
-        tokio::time::sleep(LOOK.min(hold.saturating_sub(began.elapsed()))).await;
+        tokio::time::sleep(INTERRUPT_POLL.min(hold.saturating_sub(began.elapsed()))).await;
         cluster.check_alive()?;
         if last_report.elapsed() >= PROGRESS {
             last_report = Instant::now();
@@ -401,23 +401,23 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = format!("{:.1} s", Duration::from_millis(self.hold_ms).as_secs_f64());
         match &self.what {
-            What::Kill(victim) => write!(f, "{victim} killed"),
-            What::Pause(victim) => write!(f, "{victim} frozen for {seconds}"),
-            What::AddNode => write!(f, "a node added and removed again"),
-            What::RemoveNode(victim) => write!(f, "{victim} replaced by an empty node"),
-            What::RemoveGuest(victim) => {
+            FaultKind::Kill(victim) => write!(f, "{victim} killed"),
+            FaultKind::Pause(victim) => write!(f, "{victim} frozen for {seconds}"),
+            FaultKind::AddNode => write!(f, "a node added and removed again"),
+            FaultKind::RemoveNode(victim) => write!(f, "{victim} replaced by an empty node"),
+            FaultKind::RemoveGuest(victim) => {
                 let role = if victim.leads { "the leader" } else { "a voter" };
                 write!(f, "a node added, made {role}, and removed")
             }
-            What::Partition { shape, .. } => write!(f, "{shape} for {seconds}"),
-            What::Disconnect(victim) => write!(
+            FaultKind::Partition { shape, .. } => write!(f, "{shape} for {seconds}"),
+            FaultKind::Disconnect(victim) => write!(
                 f,
                 "{victim} disconnected from all nodes and clients for {seconds}"
             ),
-            What::Loss { percent } => {
+            FaultKind::Loss { percent } => {
                 write!(f, "{percent} % of all packets between nodes lost for {seconds}")
             }
-            What::Clock {
+            FaultKind::Clock {
                 victim,
                 offset_s,
                 strobe,
@@ -425,7 +425,7 @@ impl fmt::Display for Fault {
                 let how = if *strobe { "moved back and forth" } else { "moved" };
                 write!(f, "clock of {victim} {how} by {offset_s:+} s for {seconds}")
             }
-            What::SlowDisk {
+            FaultKind::SlowDisk {
                 victim,
                 frozen_ms,
                 thawed_ms,
@@ -434,8 +434,8 @@ impl fmt::Display for Fault {
                 "disk writes of {victim} blocked for {frozen_ms} ms every {} ms for at least {seconds}",
                 frozen_ms + thawed_ms
             ),
-            What::FullDisk(victim) => write!(f, "disk of {victim} full for {seconds}"),
-            What::Corrupt {
+            FaultKind::FullDisk(victim) => write!(f, "disk of {victim} full for {seconds}"),
+            FaultKind::Corrupt {
                 victim, part, bits, ..
             } => {
                 let part = match part {
@@ -444,22 +444,22 @@ impl fmt::Display for Fault {
                 };
                 write!(f, "{victim} killed and {bits} bits of its {part} flipped")
             }
-            What::RestoreDisks(restore) => write!(f, "{restore}"),
-            What::Busy { spinning, writing } => write!(
+            FaultKind::RestoreDisks(restore) => write!(f, "{restore}"),
+            FaultKind::Busy { spinning, writing } => write!(
                 f,
                 "{spinning} threads per processor spin and {writing} write and sync large files for {seconds}"
             ),
-            What::PauseArchive { leader: Some(leader) } => write!(
+            FaultKind::PauseArchive { leader: Some(leader) } => write!(
                 f,
                 "the archive frozen for {seconds}, and {leader} killed meanwhile"
             ),
-            What::PauseArchive { leader: None } => write!(
+            FaultKind::PauseArchive { leader: None } => write!(
                 f,
                 "the archive frozen, and the leader killed as it continues, within {seconds}"
             ),
-            What::LoseCluster => write!(f, "all nodes destroyed, and restored from the archive"),
-            What::RollingRestart => write!(f, "all nodes restarted one after the other"),
-            What::Upgrade { order } => write!(f, "{} upgraded in this order", order.join(", ")),
+            FaultKind::LoseCluster => write!(f, "all nodes destroyed, and restored from the archive"),
+            FaultKind::RollingRestart => write!(f, "all nodes restarted one after the other"),
+            FaultKind::Upgrade { order } => write!(f, "{} upgraded in this order", order.join(", ")),
         }
     }
 }

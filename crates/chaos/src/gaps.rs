@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use quorate_checkers::history::{Op, Record, Reply, Request};
 use serde::Serialize;
 
-/// The load of the demo hardly ever goes that long without a write by chance. An election takes longer.
+/// The shortest gap that counts as a pause: longer than chance gaps in the demo's load, and shorter than an election.
 const PAUSE_MIN: Duration = Duration::from_millis(300);
 
 /// A time without an acknowledged write.
@@ -35,18 +35,18 @@ pub struct Pause {
     pub ended_at_unix_ms: Option<u64>,
 }
 
-/// Notices pauses while the load runs. Clones share what they know, so a pause can begin in one history and end in the next.
+/// Detects write pauses while the load runs. Clones share their state, so a pause can begin in one history and end in the next.
 #[derive(Clone, Default)]
-pub(crate) struct Pulse(Arc<Mutex<Beats>>);
+pub(crate) struct PauseDetector(Arc<Mutex<PauseState>>);
 
 #[derive(Default)]
-struct Beats {
+struct PauseState {
     latest: Option<Instant>,
     /// The latest pause that has ended.
     pause: Option<Pause>,
 }
 
-impl Beats {
+impl PauseState {
     /// The time since the latest write, if it is long enough for a pause.
     fn silence(&self, now: Instant) -> Option<Duration> {
         // Clients may arrive here in another order than that of their times. The difference is then zero.
@@ -55,35 +55,35 @@ impl Beats {
     }
 }
 
-impl Pulse {
+impl PauseDetector {
     /// Takes a record that ended at this time.
     pub(crate) fn note(&self, record: &Record, ended: Instant) {
         if is_acknowledged_write(record) {
-            self.beat(ended);
+            self.note_write(ended);
         }
     }
 
     /// Notes a write that was acknowledged at this time.
-    pub(crate) fn beat(&self, now: Instant) {
-        let mut beats = self.0.lock();
-        if let Some(since) = beats.silence(now) {
+    pub(crate) fn note_write(&self, now: Instant) {
+        let mut state = self.0.lock();
+        if let Some(since) = state.silence(now) {
             let ended_at = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-            beats.pause = Some(Pause {
+            state.pause = Some(Pause {
                 ms: whole_ms(since),
                 ended_at_unix_ms: Some(whole_ms(ended_at)),
             });
         }
-        beats.latest = beats.latest.max(Some(now));
+        state.latest = state.latest.max(Some(now));
     }
 
     /// The pause that lasts at this time, or else the latest one.
     pub(crate) fn pause(&self, now: Instant) -> Option<Pause> {
-        let beats = self.0.lock();
-        let lasting = beats.silence(now).map(|since| Pause {
+        let state = self.0.lock();
+        let lasting = state.silence(now).map(|since| Pause {
             ms: whole_ms(since),
             ended_at_unix_ms: None,
         });
-        lasting.or(beats.pause)
+        lasting.or(state.pause)
     }
 }
 
@@ -151,7 +151,7 @@ pub(crate) fn longest(acknowledged: &[u64], from_ns: u64, to_ns: u64) -> Option<
 }
 
 /// The median and the maximum.
-pub(crate) fn middle_and_largest(figures: &[f64]) -> Option<(f64, f64)> {
+pub(crate) fn median_and_max(figures: &[f64]) -> Option<(f64, f64)> {
     let mut sorted = figures.to_vec();
     sorted.sort_by(f64::total_cmp);
     let largest = *sorted.last()?;
@@ -193,14 +193,14 @@ mod tests {
 
     #[test]
     fn a_pause_is_longer_than_usual_and_lasts_until_the_next_write() {
-        let pulse = Pulse::default();
+        let pauses = PauseDetector::default();
         let began = Instant::now();
         let at = |at_ms| began + Duration::from_millis(at_ms);
         let pause_after = |at_ms| {
-            pulse.beat(at(at_ms));
-            pulse.pause(at(at_ms)).map(|pause| pause.ms)
+            pauses.note_write(at(at_ms));
+            pauses.pause(at(at_ms)).map(|pause| pause.ms)
         };
-        assert_eq!(pulse.pause(at(900)), None, "nothing was written yet");
+        assert_eq!(pauses.pause(at(900)), None, "nothing was written yet");
         assert_eq!(pause_after(1_000), None, "the first write");
         assert_eq!(pause_after(1_200), None);
         assert_eq!(pause_after(1_700), Some(500));
@@ -210,15 +210,15 @@ mod tests {
             "an earlier write that is noted later"
         );
         assert_eq!(pause_after(1_800), Some(500), "the latest pause stays");
-        let lasting = pulse.pause(at(13_800)).unwrap();
+        let lasting = pauses.pause(at(13_800)).unwrap();
         assert_eq!((lasting.ms, lasting.ended_at_unix_ms), (12_000, None));
         assert_eq!(pause_after(14_800), Some(13_000));
-        assert!(pulse.pause(at(14_900)).unwrap().ended_at_unix_ms.is_some());
+        assert!(pauses.pause(at(14_900)).unwrap().ended_at_unix_ms.is_some());
     }
 
     #[test]
     fn the_middle_of_an_even_number_is_the_lower_one() {
-        assert_eq!(middle_and_largest(&[]), None);
-        assert_eq!(middle_and_largest(&[3.0, 1.0, 4.0, 2.0]), Some((2.0, 4.0)));
+        assert_eq!(median_and_max(&[]), None);
+        assert_eq!(median_and_max(&[3.0, 1.0, 4.0, 2.0]), Some((2.0, 4.0)));
     }
 }

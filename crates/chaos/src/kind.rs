@@ -6,7 +6,7 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 
 use crate::abilities::{Abilities, Cutting};
 use crate::cluster::Part;
-use crate::fault::{Fault, Victim, View, What};
+use crate::fault::{Fault, FaultKind, Victim, View};
 use crate::partition::Shape;
 use crate::restore::Restore;
 
@@ -66,7 +66,7 @@ pub(crate) enum Kind {
 
 /// Options for some kinds of faults.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Wishes {
+pub(crate) struct FaultOptions {
     /// The shape of partitions; `None` for any.
     pub(crate) shape: Option<Shape>,
     /// On a busy machine, the number of spinning threads per processor.
@@ -135,58 +135,64 @@ impl Kind {
         value.map_or_else(String::new, |value| value.get_name().to_owned())
     }
 
-    /// Chooses a fault of this kind. `wishes` take precedence over random choices.
-    pub(crate) fn decide(self, view: &View, with: Abilities, wishes: Wishes, rng: &mut StdRng) -> Fault {
+    /// Chooses a fault of this kind. `options` take precedence over random choices.
+    pub(crate) fn decide(
+        self,
+        view: &View,
+        with: Abilities,
+        options: FaultOptions,
+        rng: &mut StdRng,
+    ) -> Fault {
         let leader = Victim {
             node: view.leader.clone(),
             leads: true,
         };
         let any = any_node(view, rng);
         let (what, lasts_ms) = match self {
-            Kind::KillLeader => (What::Kill(leader), DOWN_MS),
-            Kind::KillRandom => (What::Kill(any), DOWN_MS),
+            Kind::KillLeader => (FaultKind::Kill(leader), DOWN_MS),
+            Kind::KillRandom => (FaultKind::Kill(any), DOWN_MS),
             Kind::LoseCluster => {
                 let leader = rng.random_bool(0.5).then_some(leader);
-                (What::PauseArchive { leader }, LASTS_MS)
+                (FaultKind::PauseArchive { leader }, LASTS_MS)
             }
-            Kind::AddNode => (What::AddNode, DOWN_MS),
-            Kind::RemoveNode => (What::RemoveNode(any), DOWN_MS),
-            Kind::Pause => (What::Pause(leader), LASTS_MS),
-            Kind::Partition if with.cutting == Cutting::Nodes => (What::Disconnect(leader), LASTS_MS),
+            Kind::AddNode => (FaultKind::AddNode, DOWN_MS),
+            Kind::RemoveNode => (FaultKind::RemoveNode(any), DOWN_MS),
+            Kind::Pause => (FaultKind::Pause(leader), LASTS_MS),
+            Kind::Partition if with.cutting == Cutting::Nodes => (FaultKind::Disconnect(leader), LASTS_MS),
             Kind::Partition => {
-                let shape = wishes.shape.unwrap_or_else(|| Shape::any(view.nodes.len(), rng));
+                let shape = options.shape.unwrap_or_else(|| Shape::any(view.nodes.len(), rng));
                 (shape.between(view, rng), LASTS_MS)
             }
             Kind::Loss => {
                 let percent = LOSS_PERCENT;
-                (What::Loss { percent }, LASTS_MS)
+                (FaultKind::Loss { percent }, LASTS_MS)
             }
             Kind::Clock => (clock(any, rng), CLOCK_MS),
             Kind::SlowDisk => (slow_disk(any, rng), LASTS_MS),
-            Kind::FullDisk => (What::FullDisk(any), LASTS_MS),
+            Kind::FullDisk => (FaultKind::FullDisk(any), LASTS_MS),
             Kind::Corrupt => (corrupt(any, rng), DOWN_MS),
             Kind::RestoreDisks => (
-                What::RestoreDisks(Restore::choose(&view.nodes, &view.leader, rng)),
+                FaultKind::RestoreDisks(Restore::choose(&view.nodes, &view.leader, rng)),
                 DOWN_MS,
             ),
-            Kind::RollingRestart => (What::RollingRestart, DOWN_MS),
+            Kind::RollingRestart => (FaultKind::RollingRestart, DOWN_MS),
             Kind::Upgrade => {
                 let mut order = view.nodes.clone();
                 order.shuffle(rng);
-                (What::Upgrade { order }, DOWN_MS)
+                (FaultKind::Upgrade { order }, DOWN_MS)
             }
             Kind::Busy => {
-                let what = What::Busy {
-                    spinning: wishes.spinning,
+                let what = FaultKind::Busy {
+                    spinning: options.spinning,
                     writing: WRITING,
                 };
-                let hold_ms = wishes.busy_ms;
+                let hold_ms = options.busy_ms;
                 return Fault { what, hold_ms };
             }
             Kind::Soak => {
                 let possible = Kind::possible(with);
                 let kind = possible.choose(rng).copied().unwrap_or(Kind::KillRandom);
-                return kind.decide(view, with, wishes, rng);
+                return kind.decide(view, with, options, rng);
             }
         };
         let hold_ms = rng.random_range(lasts_ms);
@@ -202,8 +208,8 @@ fn any_node(view: &View, rng: &mut StdRng) -> Victim {
     }
 }
 
-fn clock(victim: Victim, rng: &mut StdRng) -> What {
-    What::Clock {
+fn clock(victim: Victim, rng: &mut StdRng) -> FaultKind {
+    FaultKind::Clock {
         victim,
         offset_s: if rng.random() {
             CLOCK_OFFSET_S
@@ -215,21 +221,21 @@ fn clock(victim: Victim, rng: &mut StdRng) -> What {
 }
 
 /// Usually a slow disk, sometimes one that blocks for seconds.
-fn slow_disk(victim: Victim, rng: &mut StdRng) -> What {
+fn slow_disk(victim: Victim, rng: &mut StdRng) -> FaultKind {
     let (frozen_ms, thawed_ms) = match rng.random_range(0..3) {
         0 => (3_000, 500),
         1 => (500, 100),
         _ => (100, 50),
     };
-    What::SlowDisk {
+    FaultKind::SlowDisk {
         victim,
         frozen_ms,
         thawed_ms,
     }
 }
 
-fn corrupt(victim: Victim, rng: &mut StdRng) -> What {
-    What::Corrupt {
+fn corrupt(victim: Victim, rng: &mut StdRng) -> FaultKind {
+    FaultKind::Corrupt {
         victim,
         part: if rng.random() { Part::Log } else { Part::Store },
         bits: rng.random_range(BITS),
@@ -262,7 +268,7 @@ mod tests {
     fn a_seed_repeats_the_choices() {
         let soak = |seed| {
             let mut rng = StdRng::seed_from_u64(seed);
-            let choices = (0..50).map(|_| Kind::Soak.decide(&view(), ALL, Wishes::default(), &mut rng));
+            let choices = (0..50).map(|_| Kind::Soak.decide(&view(), ALL, FaultOptions::default(), &mut rng));
             choices.collect::<Vec<_>>()
         };
         assert_eq!(soak(1), soak(1));

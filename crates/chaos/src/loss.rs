@@ -8,7 +8,7 @@ use quorate_checkers::{Check, Record, Reply, Request};
 
 use crate::{
     cluster::Cluster,
-    fault::{Fault, Injected, What},
+    fault::{Fault, FaultKind, Injected},
     finding::finding,
     workload::{self, Recorder, Workload},
 };
@@ -38,7 +38,7 @@ pub(crate) async fn lose(
     let start_ns = recorder.now_ns();
     tokio::time::sleep(HEALTHY_FOR).await;
     let fault = Fault {
-        what: What::LoseCluster,
+        what: FaultKind::LoseCluster,
         hold_ms: 0,
     };
     let at_ns = recorder.now_ns();

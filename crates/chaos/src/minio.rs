@@ -42,7 +42,7 @@ impl Minio {
         let environment = [
             ("MINIO_ROOT_USER", USER),
             ("MINIO_ROOT_PASSWORD", &password),
-            // It would ask its makers for a new release, and open another port.
+            // By default, MinIO checks for updates online and opens a port for its console.
             ("MINIO_UPDATE", "off"),
             ("MINIO_BROWSER", "off"),
         ];

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
-use crate::cluster::{Endpoint, asker};
+use crate::cluster::{Endpoint, status_client};
 use crate::workload::Recorder;
 
 /// The polling interval.
@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 
 /// A period with the same leader and term, or without a leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Reign {
+pub(crate) struct LeaderPeriod {
     /// The start of the period, in nanoseconds since the run began.
     pub(crate) from_ns: u64,
     /// The name of the leader; `None` if no node claims to lead.
@@ -28,7 +28,7 @@ pub(crate) struct Reign {
 /// A running observer.
 pub(crate) struct Observer {
     stop: watch::Sender<bool>,
-    task: JoinHandle<Vec<Reign>>,
+    task: JoinHandle<Vec<LeaderPeriod>>,
 }
 
 impl Observer {
@@ -40,7 +40,7 @@ impl Observer {
     }
 
     /// Stops the observer, and returns what it recorded.
-    pub(crate) async fn stop(self) -> anyhow::Result<Vec<Reign>> {
+    pub(crate) async fn stop(self) -> anyhow::Result<Vec<LeaderPeriod>> {
         self.stop.send_replace(true);
         Ok(self.task.await?)
     }
@@ -50,8 +50,8 @@ async fn observe(
     mut endpoints: watch::Receiver<Vec<Endpoint>>,
     recorder: Recorder,
     mut stop: watch::Receiver<bool>,
-) -> Vec<Reign> {
-    let mut reigns: Vec<Reign> = Vec::new();
+) -> Vec<LeaderPeriod> {
+    let mut reigns: Vec<LeaderPeriod> = Vec::new();
     let mut clients: Vec<(Endpoint, Client)> = Vec::new();
     endpoints.mark_changed();
     let mut ticks = tokio::time::interval(INTERVAL);
@@ -65,14 +65,14 @@ async fn observe(
             let now = endpoints.borrow_and_update().clone();
             clients = now
                 .into_iter()
-                .filter_map(|endpoint| Some((endpoint.clone(), asker(&endpoint.url).ok()?)))
+                .filter_map(|endpoint| Some((endpoint.clone(), status_client(&endpoint.url).ok()?)))
                 .collect();
         }
         let from_ns = recorder.now_ns();
         let (term, leader) = leader(&clients).await;
         let last = reigns.last();
         if last.is_none_or(|last| last.leader != leader || (leader.is_some() && last.term != term)) {
-            reigns.push(Reign {
+            reigns.push(LeaderPeriod {
                 from_ns,
                 leader,
                 term,

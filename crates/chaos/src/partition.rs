@@ -5,7 +5,7 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 
-use crate::fault::{View, What};
+use crate::fault::{FaultKind, View};
 
 /// Minimum number of nodes for a ring. With fewer, all nodes are neighbours.
 pub(crate) const RING_NODES_MIN: usize = 4;
@@ -36,7 +36,7 @@ impl Shape {
     }
 
     /// A partition of this shape.
-    pub(crate) fn between(self, view: &View, rng: &mut StdRng) -> What {
+    pub(crate) fn between(self, view: &View, rng: &mut StdRng) -> FaultKind {
         let mut others: Vec<String> = view
             .nodes
             .iter()
@@ -81,7 +81,7 @@ impl Shape {
                 )
             }
         };
-        What::Partition {
+        FaultKind::Partition {
             shape: words,
             silences,
         }
@@ -125,7 +125,7 @@ mod tests {
             leader: "n1".to_owned(),
         };
         match shape.between(&view, &mut StdRng::seed_from_u64(seed)) {
-            What::Partition { silences, .. } => silences.into_iter().collect(),
+            FaultKind::Partition { silences, .. } => silences.into_iter().collect(),
             other => panic!("{other:?}"),
         }
     }

@@ -1,4 +1,4 @@
-//! Load that does not end, checked in rounds: `quorate demo` runs it while its console is open.
+//! A continuous workload, checked in rounds: `quorate demo` runs it while its console is open.
 //!
 //! Each round has keys of its own, so it can be checked without the earlier ones. The next round begins before the checks of
 //! the last one, and there is always load.
@@ -14,12 +14,12 @@ use tokio::task::JoinSet;
 
 use crate::cluster::Endpoint;
 pub use crate::gaps::Pause;
-use crate::gaps::Pulse;
+use crate::gaps::PauseDetector;
 use crate::workload::{self, Load, Mix, Recorder, Workload, client_of};
 
 /// Duration of a round.
 const ROUND: Duration = Duration::from_secs(8);
-/// Rounds that are being finished. Without a quorum, none can finish, and no further one begins.
+/// Maximum number of rounds that wait for their checks. Without a quorum, none can finish, and no further one begins.
 const FINISHING_MAX: usize = 2;
 /// Interval at which the number of operations is updated.
 const COUNT_INTERVAL: Duration = Duration::from_millis(500);
@@ -62,13 +62,13 @@ pub async fn prove(
     clean_up(&known).await;
     let endpoints = watch::Sender::new(endpoints(&known));
     let mut finishing = JoinSet::new();
-    let pulse = Pulse::default();
+    let pauses = PauseDetector::default();
     loop {
         while finishing.len() >= FINISHING_MAX {
             let client = client_of(&self::endpoints(&nodes.borrow()))?;
             tokio::select! {
-                finished = finish_one(&mut finishing, &pulse, proof) => finished?,
-                () = keep_writing(&client, &pulse) => {}
+                finished = finish_one(&mut finishing, &pauses, proof) => finished?,
+                () = keep_writing(&client, &pauses) => {}
             }
         }
         endpoints.send_replace(self::endpoints(&nodes.borrow()));
@@ -78,14 +78,14 @@ pub async fn prove(
             mix: Mix::Everything,
             seed: rand::random(),
         };
-        let recorder = Recorder::below(PREFIX, pulse.clone());
+        let recorder = Recorder::below(PREFIX, pauses.clone());
         let workload = Workload::start(load, &endpoints.subscribe(), &recorder);
         let before = proof.borrow().operations;
         for _ in 0..ROUND.as_millis() / COUNT_INTERVAL.as_millis() {
             tokio::time::sleep(COUNT_INTERVAL).await;
             proof.send_modify(|proof| {
                 proof.operations = before + recorder.successes();
-                proof.pause = pulse.pause(Instant::now()).or(proof.pause);
+                proof.pause = pauses.pause(Instant::now()).or(proof.pause);
             });
             while let Some(report) = finishing.try_join_next() {
                 let report = report??;
@@ -99,12 +99,12 @@ pub async fn prove(
 /// Waits until a round has finished. Without a quorum, that takes until there is one again.
 async fn finish_one(
     finishing: &mut JoinSet<anyhow::Result<Report>>,
-    pulse: &Pulse,
+    pauses: &PauseDetector,
     proof: &watch::Sender<Proof>,
 ) -> anyhow::Result<()> {
     loop {
         let finished = tokio::time::timeout(COUNT_INTERVAL, finishing.join_next()).await;
-        proof.send_modify(|proof| proof.pause = pulse.pause(Instant::now()).or(proof.pause));
+        proof.send_modify(|proof| proof.pause = pauses.pause(Instant::now()).or(proof.pause));
         if let Ok(Some(report)) = finished {
             let report = report??;
             proof.send_modify(|proof| proof.add(&report));
@@ -114,14 +114,14 @@ async fn finish_one(
 }
 
 /// Writes a key again and again. So a pause ends as soon as the cluster accepts writes, even if no round has begun yet.
-async fn keep_writing(client: &Client, pulse: &Pulse) {
+async fn keep_writing(client: &Client, pauses: &PauseDetector) {
     let request = PutRequest {
         key: format!("{PREFIX}pulse").into(),
         ..PutRequest::default()
     };
     loop {
         if client.put(request.clone()).await.is_ok() {
-            pulse.beat(Instant::now());
+            pauses.note_write(Instant::now());
         }
         tokio::time::sleep(WRITE_PAUSE).await;
     }
@@ -161,7 +161,7 @@ async fn finish(
 
 /// Deletes the keys of rounds that were not finished, now or in an earlier demo with the same data. There must be no load.
 pub async fn clean_up(nodes: &[(String, String)]) {
-    // Without a quorum, they stay until the next call.
+    // Without a quorum, the keys stay until the next call.
     let _ = delete(&endpoints(nodes), PREFIX.to_owned()).await;
 }
 

@@ -15,9 +15,9 @@ use crate::{
     fault::{Fault, Injected, View},
     final_state,
     finding::{Obstacle, finding},
-    kind::{Kind, Wishes},
+    kind::{FaultOptions, Kind},
     loss::{self, Loss},
-    observer::{Observer, Reign},
+    observer::{LeaderPeriod, Observer},
     upgrade::Features,
     workload::{self, Load, Recorder, Workload},
 };
@@ -25,7 +25,7 @@ use crate::{
 /// Load without faults at the beginning of a run.
 const WARM_UP: Duration = Duration::from_secs(1);
 
-/// How much longer than the status may take a fault lasts, if that is checked.
+/// If the diagnosis is checked, a fault lasts this much longer than the status may take to report it.
 const BEYOND_DIAGNOSIS: Duration = Duration::from_secs(2);
 
 /// When the faults end.
@@ -45,7 +45,7 @@ pub(crate) struct Schedule {
     /// The abilities of the cluster.
     pub(crate) abilities: Abilities,
     /// Options for some kinds of faults.
-    pub(crate) wishes: Wishes,
+    pub(crate) options: FaultOptions,
     /// When the faults end.
     pub(crate) length: Length,
     /// The time without faults after each fault.
@@ -65,7 +65,7 @@ pub(crate) struct Run {
     /// All injected faults.
     pub(crate) faults: Vec<Injected>,
     /// The leaders during the run.
-    pub(crate) reigns: Vec<Reign>,
+    pub(crate) reigns: Vec<LeaderPeriod>,
     /// The results of checks on the cluster itself.
     pub(crate) checks: Vec<Check>,
     /// What was left after the loss of the cluster, if the run ended with one.
@@ -92,9 +92,9 @@ pub(crate) async fn run(
     };
     let observer = Observer::start(cluster.endpoints(), &recorder);
     let workload = Workload::start(load, &cluster.endpoints(), &recorder);
-    // The nodes measure their requests while somebody asks, which would change the figures of a busy machine.
+    // Polling the status makes the nodes measure their requests, which would distort the figures of a busy machine.
     let diagnoses = (schedule.kind != Kind::Busy).then(|| Diagnoses::start(cluster.endpoints(), &recorder));
-    let mut calm = Calm {
+    let mut no_findings = NoFindingsCheck {
         diagnoses: diagnoses.as_ref().filter(|_| schedule.checks_diagnosis),
         verdict: Ok(()),
     };
@@ -107,7 +107,7 @@ pub(crate) async fn run(
         std::future::pending::<()>().await;
     };
     let came_back = tokio::select! {
-        outcome = faults_in_turn(cluster, schedule, &recorder, &interrupted, features.as_mut(), &mut faults, &mut calm) => outcome,
+        outcome = faults_in_turn(cluster, schedule, &recorder, &interrupted, features.as_mut(), &mut faults, &mut no_findings) => outcome,
         () = asked_to_end => Ok(()),
     };
     let is_obstructed = came_back.as_ref().is_err_and(anyhow::Error::is::<Obstacle>);
@@ -117,7 +117,7 @@ pub(crate) async fn run(
         "faults",
         came_back,
     )];
-    let ended = calm.verdict;
+    let ended = no_findings.verdict;
     if let Some(diagnoses) = diagnoses {
         diagnosis::assign(&mut faults, &diagnoses.stop().await?);
     }
@@ -197,12 +197,12 @@ async fn heal(
 }
 
 /// Checks that there is no finding between the faults.
-struct Calm<'a> {
+struct NoFindingsCheck<'a> {
     diagnoses: Option<&'a Diagnoses>,
     verdict: anyhow::Result<()>,
 }
 
-impl Calm<'_> {
+impl NoFindingsCheck<'_> {
     async fn wait(&mut self) {
         if let Some(diagnoses) = self.diagnoses.filter(|_| self.verdict.is_ok()) {
             self.verdict = diagnoses.until_none().await;
@@ -217,13 +217,13 @@ async fn faults_in_turn(
     interrupted: &Cell<bool>,
     mut features: Option<&mut Features>,
     faults: &mut Vec<Injected>,
-    calm: &mut Calm<'_>,
+    no_findings: &mut NoFindingsCheck<'_>,
 ) -> anyhow::Result<()> {
     let mut rng = StdRng::seed_from_u64(schedule.seed);
     let began = Instant::now();
     tokio::time::sleep(WARM_UP).await;
     loop {
-        calm.wait().await;
+        no_findings.wait().await;
         match schedule.length {
             Length::Rounds(rounds) if faults.len() >= rounds as usize => return Ok(()),
             Length::Time(time) if began.elapsed() >= time => return Ok(()),
@@ -236,7 +236,7 @@ async fn faults_in_turn(
         };
         let mut fault = schedule
             .kind
-            .decide(&view, schedule.abilities, schedule.wishes, &mut rng);
+            .decide(&view, schedule.abilities, schedule.options, &mut rng);
         if !cluster.is_own() {
             fault = fault.sparing_members(view.nodes.len(), faults.len());
         }
@@ -279,9 +279,9 @@ async fn one(
     let done = fault.run(cluster, interrupted, features).await;
     if let Some(last) = faults.last_mut() {
         last.end_ns = recorder.now_ns();
-        if let Ok(course) = &done {
-            last.elections = course.elections;
-            if let Some(note) = &course.note {
+        if let Ok(effects) = &done {
+            last.elections = effects.elections;
+            if let Some(note) = &effects.note {
                 outln!("           {note}");
                 last.words += &format!(": {note}");
             }

@@ -79,7 +79,7 @@ mod tests {
     use quorate_checkers::history::{Answer, Outcome, Reply, Request};
 
     use super::*;
-    use crate::fault::{Fault, What};
+    use crate::fault::{Fault, FaultKind};
 
     const MS: u64 = 1_000_000;
 
@@ -109,7 +109,7 @@ mod tests {
         };
         let mut fault = Injected {
             fault: Fault {
-                what: What::Busy {
+                what: FaultKind::Busy {
                     spinning: 4,
                     writing: 2,
                 },

@@ -1,4 +1,4 @@
-//! The archive of a cluster of our own, and the loss of all its nodes.
+//! Archives a cluster that the run has started, and simulates the loss of all its nodes.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! What an upgrade needs from a cluster of our own: the programs of both builds, and a standby.
+//! Upgrade support for a cluster that the run has started: the binaries of both builds, and a standby.
 
 use anyhow::{Context, bail, ensure};
 use tokio::process::Command;

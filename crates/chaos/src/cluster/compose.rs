@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 
 use super::command::run;
 use super::container::{Container, SERVICE};
-use super::node::{Body, Node, State, asker};
+use super::node::{Body, Node, State, status_client};
 use crate::finding::Obstacle;
 
 /// Timeout for a connection to a container. The kernel accepts it, however busy the node is.
@@ -86,7 +86,7 @@ pub(crate) fn node(container: Container) -> anyhow::Result<Node> {
     let client_url = container.client_url()?;
     Ok(Node {
         name: container.member_name()?,
-        client: asker(&client_url)?,
+        client: status_client(&client_url)?,
         client_url,
         body: Body::Container(container),
         state: State::Up,

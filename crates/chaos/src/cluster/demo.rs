@@ -1,7 +1,7 @@
 //! The cluster of a running `quorate demo` on this machine. The nodes are child processes of the demo, which
 //! restarts them when they exit. They are identified by their command line.
 //!
-//! A guest is a child of this process instead, so the demo neither restarts it nor keeps its data.
+//! A node that the run adds (a guest) is a child of this process instead, so the demo neither restarts it nor keeps its data.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use sysinfo::{ProcessRefreshKind, ProcessStatus, ProcessesToUpdate, System};
 
 use super::demo_child::{Child, DemoNode, running};
 use super::guest_list;
-use super::node::{Body, Node, Own, State, asker};
+use super::node::{Body, Node, Own, State, status_client};
 use super::own::this_program;
 use crate::finding::Obstacle;
 
@@ -71,7 +71,7 @@ pub(crate) fn find(dir: &Path, out: &Path) -> anyhow::Result<(Demo, Vec<Node>)> 
     };
     let node = |found: DemoNode| {
         Ok(Node {
-            client: asker(&found.client_url)?,
+            client: status_client(&found.client_url)?,
             client_url: found.client_url,
             name: found.name,
             body: Body::Demo(Child {
@@ -144,7 +144,7 @@ impl Demo {
             process,
         };
         Ok(Node {
-            client: asker(&client_url)?,
+            client: status_client(&client_url)?,
             client_url,
             name,
             body: Body::Process(Box::new(own)),

@@ -1,7 +1,8 @@
 //! Membership changes in a cluster that belongs to the user: that of Docker Compose or a demo.
 //!
-//! A run removes only what it has added there: a guest. Being new does not make a container one, because it continues as an
-//! earlier member if it finds that member's data unlocked. So the IDs of earlier members are never removed, whatever their names.
+//! A run removes only the nodes that it has added, called guests. A new container is not necessarily a guest: it resumes an
+//! earlier member if it finds that member's data unlocked. So the IDs of earlier members are never removed, whatever their
+//! names.
 
 use anyhow::{Context, bail, ensure};
 

@@ -1,4 +1,4 @@
-//! The guests of a demo, each as an empty file in its data directory.
+//! Records the nodes that a run has added to a demo (guests), each as an empty file in the demo's data directory.
 //!
 //! If the demo stops during a run, nobody can remove the guest from the cluster. The demo does that at its next start.
 

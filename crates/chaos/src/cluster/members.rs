@@ -73,7 +73,7 @@ impl Cluster {
                     .with_context(|| format!("cannot remove {}", own.data_dir.display()))
             }
             Body::Container(container) => {
-                // It first marks its data as removed. Otherwise the next container would try to continue with it.
+                // Wait until the node has marked its data as removed. Otherwise the next container would try to continue with that data.
                 let stopped = container.wait(STOP_WITHIN).await;
                 container.remove()?;
                 stopped.with_context(still_runs)

@@ -15,6 +15,7 @@ mod demo;
 mod demo_child;
 mod disk;
 mod disk_copy;
+mod faults;
 mod guest;
 pub(crate) mod guest_list;
 mod layout;
@@ -24,7 +25,6 @@ mod neighbours;
 mod network;
 mod node;
 mod own;
-mod trouble;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -41,7 +41,7 @@ pub(crate) use command::run_line;
 use compose::Project;
 pub(crate) use damage::Part;
 use node::Body;
-pub(crate) use node::{Node, State, ask_as, asker, config};
+pub(crate) use node::{Node, State, config, set_credentials, status_client};
 use own::Site;
 pub(crate) use own::{Build, Plan, Software, this_program};
 

@@ -16,8 +16,8 @@ use super::disk::Disk;
 
 /// Timeout for requests about a node's state.
 const ASK_WITHIN: Duration = Duration::from_secs(1);
-/// After a wait this long, a node also gets this long for each answer. On an overloaded machine, it may be slow without having failed.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Request timeout once a node has failed to answer quickly. On an overloaded machine, it may be slow without having failed.
+const SLOW_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a hash, for which a node reads its whole store.
 const HASH_WITHIN: Duration = Duration::from_secs(120);
 
@@ -76,7 +76,7 @@ pub(crate) struct Node {
 static CREDENTIALS: OnceLock<Credentials> = OnceLock::new();
 
 /// Sets the user of all clients that are created from now on.
-pub(crate) fn ask_as(user: Option<Credentials>) {
+pub(crate) fn set_credentials(user: Option<Credentials>) {
     if let Some(user) = user {
         CREDENTIALS.get_or_init(|| user);
     }
@@ -91,21 +91,21 @@ pub(crate) fn config<'a>(endpoints: impl IntoIterator<Item = &'a String>) -> Con
 }
 
 /// A client that queries the state of one endpoint.
-pub(crate) fn asker(endpoint: &str) -> anyhow::Result<Client> {
-    asker_within(ASK_WITHIN, endpoint)
+pub(crate) fn status_client(endpoint: &str) -> anyhow::Result<Client> {
+    client_with_timeout(ASK_WITHIN, endpoint)
 }
 
-fn asker_within(timeout: Duration, endpoint: &str) -> anyhow::Result<Client> {
+fn client_with_timeout(timeout: Duration, endpoint: &str) -> anyhow::Result<Client> {
     let mut config = config([&endpoint.to_owned()]);
     config.request_timeout = timeout;
-    config.dial_timeout = timeout.min(PATIENCE);
+    config.dial_timeout = timeout.min(SLOW_TIMEOUT);
     Ok(Client::new(config)?)
 }
 
 impl Node {
     /// The hash of the node's data up to a revision, or of all data if `revision` is 0.
     pub(crate) async fn hash_kv(&self, revision: i64) -> anyhow::Result<HashKvResponse> {
-        let client = asker_within(HASH_WITHIN, &self.client_url)?;
+        let client = client_with_timeout(HASH_WITHIN, &self.client_url)?;
         let answer = client.hash_kv(&self.client_url, revision).await;
         answer.with_context(|| format!("cannot get the hash of {}", self.name))
     }
@@ -122,8 +122,8 @@ impl Node {
     }
 
     /// A client that only connects to this node, and allows for an overloaded machine.
-    pub(crate) fn patient_client(&self) -> anyhow::Result<Client> {
-        asker_within(PATIENCE, &self.client_url)
+    pub(crate) fn slow_client(&self) -> anyhow::Result<Client> {
+        client_with_timeout(SLOW_TIMEOUT, &self.client_url)
     }
 
     /// The status of the node, if it responds.
@@ -131,17 +131,17 @@ impl Node {
         if let Ok(status) = self.client.status(&self.client_url).await {
             return Some(status);
         }
-        let patient = self.patient_client().ok()?;
-        patient.status(&self.client_url).await.ok()
+        let slow = self.slow_client().ok()?;
+        slow.status(&self.client_url).await.ok()
     }
 
     /// Checks that the node serves reads. Unless they are serializable, it is then connected to the quorum and up to date.
     /// `waited` is how long the caller has been trying.
     pub(crate) async fn serves(&self, waited: Duration, serializable: bool) -> Result<(), String> {
-        let client = if waited < PATIENCE {
+        let client = if waited < SLOW_TIMEOUT {
             self.client.clone()
         } else {
-            self.patient_client().map_err(|error| error.to_string())?
+            self.slow_client().map_err(|error| error.to_string())?
         };
         let request = RangeRequest {
             key: "chaos/ready".into(),

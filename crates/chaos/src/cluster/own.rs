@@ -1,4 +1,4 @@
-//! A cluster of our own processes: their addresses, arguments and resources.
+//! A cluster that the run starts as child processes: the nodes' addresses, arguments and resources.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use super::{
     disk::Disk,
     layout::Layout,
     network::Silence,
-    node::{Body, Node, Own, State, asker},
+    node::{Body, Node, Own, State, status_client},
 };
 use crate::{
     abilities::{Abilities, Cutting},
@@ -53,7 +53,7 @@ pub(crate) struct Plan {
 /// The program that a node runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Build {
-    /// That of the initial nodes.
+    /// The build that the initial nodes run.
     First,
     /// This program.
     This,
@@ -215,7 +215,7 @@ impl Site {
         let log = self.plan.dir.join(format!("{role}{name}.log"));
         let client_url = self.layout.client_url(number);
         Ok(Node {
-            client: asker(&client_url)?,
+            client: status_client(&client_url)?,
             client_url,
             body: Body::Process(Box::new(Own {
                 peer_url: self.layout.peer_url(number),

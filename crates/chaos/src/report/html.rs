@@ -6,7 +6,7 @@ use quorate_checkers::history::Record;
 
 use super::timeline::{Slice, Timeline};
 use super::{Summary, checked_items, words};
-use crate::fault::{Injected, Said};
+use crate::fault::{Injected, StatusFinding};
 
 /// Width of the timeline.
 const WIDTH: f64 = 1200.0;
@@ -241,7 +241,7 @@ fn fault_table(summary: &Summary) -> String {
 }
 
 fn diagnosis(fault: &Injected) -> String {
-    let line = |said: &Said| {
+    let line = |said: &StatusFinding| {
         let after_s = (said.at_ns - fault.start_ns) as f64 / 1e9;
         format!(
             "<div><b>{}</b> after {after_s:.0} s: {}</div>",

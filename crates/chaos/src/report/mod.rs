@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use crate::fault::Injected;
 use crate::gaps::{self, Gap};
-use crate::observer::Reign;
+use crate::observer::LeaderPeriod;
 use crate::steadiness::Steadiness;
 use crate::workload::Counts;
 
@@ -47,7 +47,7 @@ pub(crate) struct Summary {
     /// The median and the maximum of these times.
     pub(crate) gap_p50_and_max_ms: Option<(f64, f64)>,
     /// The leaders during the run.
-    pub(crate) reigns: Vec<Reign>,
+    pub(crate) reigns: Vec<LeaderPeriod>,
     /// The results on a busy machine, including those of etcd for comparison.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) steadiness: Vec<Steadiness>,
@@ -101,7 +101,7 @@ pub(crate) struct RunInfo {
     /// When the clients stopped, in nanoseconds since the run began.
     pub(crate) load_ended_ns: u64,
     pub(crate) faults: Vec<Injected>,
-    pub(crate) reigns: Vec<Reign>,
+    pub(crate) reigns: Vec<LeaderPeriod>,
     pub(crate) steadiness: Vec<Steadiness>,
     pub(crate) own_checks: Vec<Check>,
 }
@@ -127,7 +127,7 @@ impl Summary {
             nodes: info.nodes,
             operations,
             checks: info.own_checks.into_iter().chain(report.checks).collect(),
-            gap_p50_and_max_ms: gaps::middle_and_largest(&known),
+            gap_p50_and_max_ms: gaps::median_and_max(&known),
             gaps_ms,
             reigns: info.reigns,
             steadiness: info.steadiness,

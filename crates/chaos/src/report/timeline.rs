@@ -64,7 +64,7 @@ impl Timeline {
             }
         }
         for (slice, latencies) in slices.iter_mut().zip(&latencies) {
-            if let Some((p50_ms, max_ms)) = crate::gaps::middle_and_largest(latencies) {
+            if let Some((p50_ms, max_ms)) = crate::gaps::median_and_max(latencies) {
                 slice.p50_ms = p50_ms;
                 slice.max_ms = max_ms;
             }

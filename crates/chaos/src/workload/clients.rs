@@ -137,11 +137,11 @@ async fn transfer(session: &mut Session, rng: &mut StdRng, epoch: u64) -> anyhow
     let prefix = session.recorder.prefix();
     let keys = [first, second].map(|account| format!("{prefix}account/{epoch}/{account}"));
     let read: Vec<Op> = keys.iter().map(|key| Op::Read(Keys::Key(key.clone()))).collect();
-    let look = Request::Txn(Txn {
+    let lookup = Request::Txn(Txn {
         then: read.clone(),
         ..Txn::default()
     });
-    let Outcome::Ok(answer) = session.ask(look).await? else {
+    let Outcome::Ok(answer) = session.ask(lookup).await? else {
         return Ok(());
     };
     let Reply::Txn(TxnReply { results, .. }) = answer.reply else {

@@ -86,11 +86,11 @@ async fn guarded(session: &mut Session, lease: i64) -> anyhow::Result<()> {
 async fn acquire(client: &Client, lease: i64, name: &str) -> Result<Option<Answer>, Error> {
     let lease = client.keep_alive(lease).await?;
     let lock = client.lock(&lease, name.as_bytes()).await?;
-    let look = RangeRequest {
+    let lookup = RangeRequest {
         key: lock.key().clone(),
         ..RangeRequest::default()
     };
-    let found = client.range(look).await?;
+    let found = client.range(lookup).await?;
     let is_held = found
         .kvs
         .first()

@@ -38,7 +38,7 @@ const READ_SETS_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) enum Mix {
     /// All kinds of operations on keys.
     Everything,
-    /// The same without sets, whose check needs a cluster that has lost nothing.
+    /// All operations except those on sets, whose check needs a cluster that has lost nothing.
     WithoutSets,
     /// Only writes, for a steady rate.
     Writes,
@@ -60,20 +60,20 @@ pub(crate) struct Load {
 /// A running workload.
 pub(crate) struct Workload {
     recorder: Recorder,
-    clients: Party,
+    clients: ClientGroup,
     /// Watchers stop last, because without their events the checkers can only guess what some writes did.
-    watchers: Party,
+    watchers: ClientGroup,
 }
 
 /// Clients that stop together.
-struct Party {
+struct ClientGroup {
     stop: watch::Sender<bool>,
     tasks: JoinSet<anyhow::Result<()>>,
 }
 
-impl Party {
-    fn new() -> Party {
-        Party {
+impl ClientGroup {
+    fn new() -> ClientGroup {
+        ClientGroup {
             stop: watch::Sender::new(false),
             tasks: JoinSet::new(),
         }
@@ -96,7 +96,7 @@ impl Workload {
         endpoints: &watch::Receiver<Vec<Endpoint>>,
         recorder: &Recorder,
     ) -> Workload {
-        let mut clients = Party::new();
+        let mut clients = ClientGroup::new();
         let session = |index| Session::new(recorder, endpoints, index, &clients.stop);
         let pace = Duration::from_secs(1) * load.clients / load.ops_per_s.max(1);
         for index in 0..load.clients {
@@ -109,7 +109,7 @@ impl Workload {
         }
         let leasing = holders::lease(session(1), rng_of(load.seed, u32::MAX - 2));
         clients.tasks.spawn(leasing);
-        let mut watchers = Party::new();
+        let mut watchers = ClientGroup::new();
         for pinned in [None, Some(0)] {
             let watching = watcher::run(
                 recorder.clone(),
@@ -146,7 +146,7 @@ fn rng_of(seed: u64, client: u32) -> StdRng {
 
 /// The nodes that a client uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Whom {
+enum Targets {
     /// All nodes, starting with this one.
     Any(usize),
     /// Only this node.
@@ -157,7 +157,7 @@ enum Whom {
 struct Session {
     number: u32,
     recorder: Recorder,
-    whom: Whom,
+    targets: Targets,
     endpoints: watch::Receiver<Vec<Endpoint>>,
     stop: watch::Receiver<bool>,
     client: Option<(Client, String)>,
@@ -174,10 +174,10 @@ impl Session {
         Session {
             number: recorder.client_number(),
             recorder: recorder.clone(),
-            whom: if index % 3 == 2 {
-                Whom::Only(place / 3)
+            targets: if index % 3 == 2 {
+                Targets::Only(place / 3)
             } else {
-                Whom::Any(place)
+                Targets::Any(place)
             },
             endpoints: endpoints.clone(),
             stop: stop.subscribe(),
@@ -199,12 +199,12 @@ impl Session {
         }
         let mut endpoints = self.endpoints.borrow_and_update().clone();
         let count = endpoints.len();
-        let name = match self.whom {
-            Whom::Any(first) => {
+        let name = match self.targets {
+            Targets::Any(first) => {
                 endpoints.rotate_left(first % count);
                 ANY.to_owned()
             }
-            Whom::Only(one) => {
+            Targets::Only(one) => {
                 endpoints = vec![endpoints.swap_remove(one % count)];
                 endpoints[0].name.clone()
             }

@@ -1,7 +1,7 @@
 //! Records the history of a run.
 
 use crate::cluster::LOAD_PREFIX;
-use crate::gaps::Pulse;
+use crate::gaps::PauseDetector;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -48,17 +48,17 @@ struct Shared {
     records: Mutex<Vec<Record>>,
     clients: AtomicU32,
     values: AtomicU64,
-    pulse: Pulse,
+    pauses: PauseDetector,
 }
 
 impl Recorder {
     /// Starts an empty history.
     pub(crate) fn new() -> Recorder {
-        Recorder::below(LOAD_PREFIX, Pulse::default())
+        Recorder::below(LOAD_PREFIX, PauseDetector::default())
     }
 
-    /// Starts an empty history of keys below a prefix. `pulse` learns of every acknowledged write.
-    pub(crate) fn below(prefix: &str, pulse: Pulse) -> Recorder {
+    /// Starts an empty history of keys below a prefix. `pauses` learns of every acknowledged write.
+    pub(crate) fn below(prefix: &str, pauses: PauseDetector) -> Recorder {
         Recorder {
             shared: Arc::new(Shared {
                 prefix: format!("{prefix}{:08x}/", rand::random::<u32>()),
@@ -66,7 +66,7 @@ impl Recorder {
                 records: Mutex::default(),
                 clients: AtomicU32::new(1),
                 values: AtomicU64::new(1),
-                pulse,
+                pauses,
             }),
         }
     }
@@ -109,7 +109,7 @@ impl Recorder {
             outcome,
         };
         let ended = self.shared.began + Duration::from_nanos(record.end_ns);
-        self.shared.pulse.note(&record, ended);
+        self.shared.pauses.note(&record, ended);
         self.shared.records.lock().push(record);
     }
 

@@ -10,7 +10,7 @@ use crate::{cluster::Node, finding::Obstacle};
 
 /// Creates a key through one node, undoes that, and undoes the undo.
 pub(crate) async fn put_and_undo(node: &Node, recorder: &Recorder) -> anyhow::Result<()> {
-    let client = node.patient_client()?;
+    let client = node.slow_client()?;
     let number = recorder.client_number();
     let record = |start_ns, request, outcome: Outcome| {
         recorder.take(number, &node.name, start_ns, request, outcome.clone());

@@ -7,7 +7,9 @@ use anyhow::{Context, anyhow, bail, ensure};
 use kv_process::child::Signal;
 use rand::rngs::StdRng;
 
-use super::{Body, Build, Cluster, Home, PAUSE, Part, SERVES_WITHIN, STOP_WITHIN, State, asker, damage, own};
+use super::{
+    Body, Build, Cluster, Home, PAUSE, Part, SERVES_WITHIN, STOP_WITHIN, State, damage, own, status_client,
+};
 
 impl Cluster {
     /// Kills a node with SIGKILL.
@@ -93,7 +95,7 @@ impl Cluster {
         let node = self.node(name)?;
         if let Body::Container(container) = &node.body {
             node.client_url = container.client_url()?;
-            node.client = asker(&node.client_url)?;
+            node.client = status_client(&node.client_url)?;
         }
         self.publish();
         Ok(())
