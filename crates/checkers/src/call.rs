@@ -7,8 +7,8 @@ use crate::history::{KeyValue, Keys, Op, OpReply, Record, Reply, Request, Test};
 /// A KV operation.
 pub(crate) struct Call<'a> {
     pub(crate) compares: Vec<(&'a str, Guard<'a>)>,
-    pub(crate) then: Vec<Act<'a>>,
-    pub(crate) otherwise: Vec<Act<'a>>,
+    pub(crate) then: Vec<CallOp<'a>>,
+    pub(crate) otherwise: Vec<CallOp<'a>>,
 }
 
 /// A condition of a transaction.
@@ -21,7 +21,7 @@ pub(crate) enum Guard<'a> {
 }
 
 /// One operation of a transaction.
-pub(crate) enum Act<'a> {
+pub(crate) enum CallOp<'a> {
     Read(Span<'a>),
     Put {
         key: Cow<'a, str>,
@@ -39,13 +39,13 @@ pub(crate) enum Span<'a> {
 }
 
 /// The response to a [`Call`].
-pub(crate) struct Said<'a> {
+pub(crate) struct CallResponse<'a> {
     pub(crate) succeeded: bool,
-    pub(crate) results: Vec<Saw<'a>>,
+    pub(crate) results: Vec<OpResponse<'a>>,
 }
 
-/// The response to an [`Act`].
-pub(crate) enum Saw<'a> {
+/// The response to a [`CallOp`].
+pub(crate) enum OpResponse<'a> {
     Kvs(&'a [KeyValue]),
     /// The keys of a set, without its prefix.
     Elements(&'a [String]),
@@ -62,15 +62,15 @@ impl<'a> Call<'a> {
             otherwise: Vec::new(),
         };
         Some(match request {
-            Request::Read { keys, .. } => step(Act::Read(keys.into())),
-            Request::SetRead { set, .. } => step(Act::Read(Span::Prefix(set))),
+            Request::Read { keys, .. } => step(CallOp::Read(keys.into())),
+            Request::SetRead { set, .. } => step(CallOp::Read(Span::Prefix(set))),
             Request::Put { key, value, lease } => step(put(key, value, *lease)),
-            Request::SetAdd { set, element } => step(Act::Put {
+            Request::SetAdd { set, element } => step(CallOp::Put {
                 key: Cow::Owned(format!("{set}{element}")),
                 value: element,
                 lease: None,
             }),
-            Request::Delete { keys } => step(Act::Delete(keys.into())),
+            Request::Delete { keys } => step(CallOp::Delete(keys.into())),
             Request::CompareAndSet { key, expected, value } => Call {
                 compares: vec![(key, expected.as_deref().map_or(Guard::Version(0), Guard::Value))],
                 then: vec![put(key, value, None)],
@@ -82,8 +82,8 @@ impl<'a> Call<'a> {
                     .iter()
                     .map(|compare| (&*compare.key, (&compare.is).into()))
                     .collect(),
-                then: txn.then.iter().map(Act::from).collect(),
-                otherwise: txn.otherwise.iter().map(Act::from).collect(),
+                then: txn.then.iter().map(CallOp::from).collect(),
+                otherwise: txn.otherwise.iter().map(CallOp::from).collect(),
             },
             _ => return None,
         })
@@ -94,29 +94,35 @@ impl<'a> Call<'a> {
         self.then
             .iter()
             .chain(&self.otherwise)
-            .any(|act| !matches!(act, Act::Read(_)))
+            .any(|act| !matches!(act, CallOp::Read(_)))
     }
 }
 
-impl<'a> Said<'a> {
+impl<'a> CallResponse<'a> {
     /// The response to a KV operation; `None` if there was none, or if its type does not match the request.
-    pub(crate) fn of(record: &'a Record) -> Option<Said<'a>> {
-        let one = |saw| Said {
+    pub(crate) fn of(record: &'a Record) -> Option<CallResponse<'a>> {
+        let one = |saw| CallResponse {
             succeeded: true,
             results: vec![saw],
         };
         Some(match (&record.request, &record.answer()?.reply) {
-            (Request::Read { .. }, Reply::Read(kvs)) => one(Saw::Kvs(kvs)),
-            (Request::SetRead { .. }, Reply::SetRead(elements)) => one(Saw::Elements(elements)),
-            (Request::Put { .. }, Reply::Put) | (Request::SetAdd { .. }, Reply::SetAdd) => one(Saw::Put),
-            (Request::Delete { .. }, Reply::Delete { deleted }) => one(Saw::Deleted(*deleted)),
-            (Request::CompareAndSet { .. }, Reply::CompareAndSet { succeeded }) => Said {
+            (Request::Read { .. }, Reply::Read(kvs)) => one(OpResponse::Kvs(kvs)),
+            (Request::SetRead { .. }, Reply::SetRead(elements)) => one(OpResponse::Elements(elements)),
+            (Request::Put { .. }, Reply::Put) | (Request::SetAdd { .. }, Reply::SetAdd) => {
+                one(OpResponse::Put)
+            }
+            (Request::Delete { .. }, Reply::Delete { deleted }) => one(OpResponse::Deleted(*deleted)),
+            (Request::CompareAndSet { .. }, Reply::CompareAndSet { succeeded }) => CallResponse {
                 succeeded: *succeeded,
-                results: if *succeeded { vec![Saw::Put] } else { Vec::new() },
+                results: if *succeeded {
+                    vec![OpResponse::Put]
+                } else {
+                    Vec::new()
+                },
             },
-            (Request::Txn(_), Reply::Txn(reply)) => Said {
+            (Request::Txn(_), Reply::Txn(reply)) => CallResponse {
                 succeeded: reply.succeeded,
-                results: reply.results.iter().map(Saw::from).collect(),
+                results: reply.results.iter().map(OpResponse::from).collect(),
             },
             _ => return None,
         })
@@ -125,27 +131,27 @@ impl<'a> Said<'a> {
     /// Whether the operation changed something, and so created the revision in the response.
     pub(crate) fn wrote(&self) -> bool {
         self.results.iter().any(|saw| match saw {
-            Saw::Put => true,
-            Saw::Deleted(count) => *count > 0,
-            Saw::Kvs(_) | Saw::Elements(_) => false,
+            OpResponse::Put => true,
+            OpResponse::Deleted(count) => *count > 0,
+            OpResponse::Kvs(_) | OpResponse::Elements(_) => false,
         })
     }
 }
 
-fn put<'a>(key: &'a str, value: &'a str, lease: Option<i64>) -> Act<'a> {
-    Act::Put {
+fn put<'a>(key: &'a str, value: &'a str, lease: Option<i64>) -> CallOp<'a> {
+    CallOp::Put {
         key: Cow::Borrowed(key),
         value,
         lease,
     }
 }
 
-impl<'a> From<&'a Op> for Act<'a> {
-    fn from(op: &'a Op) -> Act<'a> {
+impl<'a> From<&'a Op> for CallOp<'a> {
+    fn from(op: &'a Op) -> CallOp<'a> {
         match op {
-            Op::Read(keys) => Act::Read(keys.into()),
+            Op::Read(keys) => CallOp::Read(keys.into()),
             Op::Put { key, value, lease } => put(key, value, *lease),
-            Op::Delete(keys) => Act::Delete(keys.into()),
+            Op::Delete(keys) => CallOp::Delete(keys.into()),
         }
     }
 }
@@ -170,12 +176,12 @@ impl<'a> From<&'a Test> for Guard<'a> {
     }
 }
 
-impl<'a> From<&'a OpReply> for Saw<'a> {
-    fn from(reply: &'a OpReply) -> Saw<'a> {
+impl<'a> From<&'a OpReply> for OpResponse<'a> {
+    fn from(reply: &'a OpReply) -> OpResponse<'a> {
         match reply {
-            OpReply::Read(kvs) => Saw::Kvs(kvs),
-            OpReply::Put => Saw::Put,
-            OpReply::Delete(count) => Saw::Deleted(*count),
+            OpReply::Read(kvs) => OpResponse::Kvs(kvs),
+            OpReply::Put => OpResponse::Put,
+            OpReply::Delete(count) => OpResponse::Deleted(*count),
         }
     }
 }

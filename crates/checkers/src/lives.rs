@@ -1,4 +1,4 @@
-//! What a history shows about the life of each lease.
+//! Derives the lifetime of each lease from a history.
 
 use std::collections::BTreeMap;
 

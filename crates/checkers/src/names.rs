@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::ops::Range;
 
-use crate::call::{Act, Call, Span};
+use crate::call::{Call, CallOp, Span};
 use crate::history::{KeyValue, Keys, OpReply, Record, Reply, Request};
 
 /// The number of a key.
@@ -65,8 +65,8 @@ impl Call<'_> {
     pub(crate) fn keys(&self, names: &Names) -> Vec<Range<Id>> {
         let compared = self.compares.iter().map(|(key, _)| names.ids(Span::Key(key)));
         let acts = self.then.iter().chain(&self.otherwise).map(|act| match act {
-            Act::Read(span) | Act::Delete(span) => names.ids(*span),
-            Act::Put { key, .. } => names.ids(Span::Key(key)),
+            CallOp::Read(span) | CallOp::Delete(span) => names.ids(*span),
+            CallOp::Put { key, .. } => names.ids(Span::Key(key)),
         });
         compared.chain(acts).collect()
     }
@@ -81,7 +81,7 @@ pub(crate) fn owner_key(name: &str, lease: i64) -> String {
 fn collect(record: &Record, see: &mut impl FnMut(&str)) {
     if let Some(call) = Call::of(&record.request) {
         for act in call.then.iter().chain(&call.otherwise) {
-            if let Act::Put { key, .. } = act {
+            if let CallOp::Put { key, .. } = act {
                 see(key);
             }
         }

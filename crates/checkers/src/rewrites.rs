@@ -1,7 +1,7 @@
 //! Checks undo, revert and import.
 //!
-//! They write old values again, so a value does not identify its write, as the other checkers assume. This one takes all writes of
-//! some keys from the store instead, and demands that exactly one request explains each revision.
+//! These requests write old values again, so a value does not identify its write, as the other checkers assume. This checker
+//! instead reads all writes of some keys from the store, and requires that exactly one request explains each revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,13 +26,13 @@ pub enum Rewrite {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Ending {
-    /// It has written this revision.
+    /// The request wrote this revision.
     Wrote(u64),
     /// At this revision, there was nothing to change.
     Needless(u64),
-    /// It was certainly not executed.
+    /// The request was certainly not executed.
     Refused,
-    /// It may have been executed.
+    /// The request may have been executed.
     Unknown,
 }
 

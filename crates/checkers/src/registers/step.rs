@@ -50,7 +50,7 @@ pub(super) enum Touched<'a> {
     Nothing,
     /// One key, used as a register.
     Register(&'a str),
-    /// These key ranges and keys, with operations that a register does not support.
+    /// Key ranges and keys that are used with operations that a register does not support.
     Otherwise(Vec<&'a Keys>, Vec<&'a str>),
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use crate::call::{Call, Said};
+use crate::call::{Call, CallResponse};
 use crate::history::{Event, KeyValue, OpReply, Record, Reply};
 
 /// A time at which a client knew that a revision existed.
@@ -80,7 +80,7 @@ impl Known {
 fn begun(history: &[Record]) -> Vec<Sighting> {
     let wrote = history
         .iter()
-        .filter(|record| Said::of(record).is_some_and(|said| said.wrote()));
+        .filter(|record| CallResponse::of(record).is_some_and(|said| said.wrote()));
     let mut begun: Vec<Sighting> = wrote
         .filter_map(|record| {
             Some(Sighting {
@@ -102,7 +102,7 @@ fn begun(history: &[Record]) -> Vec<Sighting> {
 pub(super) fn writers(history: &[Record]) -> Result<HashMap<u64, usize>, String> {
     let mut writers: HashMap<u64, usize> = HashMap::new();
     for (index, record) in history.iter().enumerate() {
-        let (Some(answer), Some(said)) = (record.answer(), Said::of(record)) else {
+        let (Some(answer), Some(said)) = (record.answer(), CallResponse::of(record)) else {
             continue;
         };
         if said.wrote()
@@ -126,7 +126,7 @@ pub(super) fn real_time(history: &[Record], known: &Known) -> Result<u64, String
         if Call::of(&record.request).is_none() {
             continue;
         }
-        let Some(said) = Said::of(record) else {
+        let Some(said) = CallResponse::of(record) else {
             return Err(format!("the response does not match the request:\n{record}"));
         };
         if record.request.is_serializable() {
@@ -139,7 +139,7 @@ pub(super) fn real_time(history: &[Record], known: &Known) -> Result<u64, String
             return Err(format!(
                 "revision {known_before} was known before the start of an operation that returned {}:\n{}\n{record}",
                 answer.revision,
-                witness(history, record.start_ns, least)
+                evidence(history, record.start_ns, least)
             ));
         }
     }
@@ -147,7 +147,7 @@ pub(super) fn real_time(history: &[Record], known: &Known) -> Result<u64, String
 }
 
 /// An operation that proves that a revision was known before a time.
-fn witness(history: &[Record], before_ns: u64, least: u64) -> String {
+fn evidence(history: &[Record], before_ns: u64, least: u64) -> String {
     let knew = |record: &&Record| {
         record.answer().is_some_and(|answer| match &answer.reply {
             Reply::Watch { responses, .. } => responses

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use super::known::{Known, Trace};
 use super::store::Store;
-use crate::call::{Act, Call, Span};
+use crate::call::{Call, CallOp, Span};
 use crate::history::{Record, Request};
 use crate::lives::{Life, lives};
 use crate::names::{Names, owner_key};
@@ -110,12 +110,12 @@ impl<'a> Makers<'a> {
             return;
         };
         let acts = || call.then.iter().chain(&call.otherwise);
-        if acts().any(|act| matches!(act, Act::Delete(_))) {
+        if acts().any(|act| matches!(act, CallOp::Delete(_))) {
             self.deletes.push(asked);
         }
         let values: HashSet<&'a str> = acts()
             .filter_map(|act| match act {
-                Act::Put { value, .. } => Some(*value),
+                CallOp::Put { value, .. } => Some(*value),
                 _ => None,
             })
             .collect();
@@ -227,7 +227,7 @@ impl<'a> Makers<'a> {
     pub(super) fn origin(&self, value: &str) -> String {
         let wrote = |record: &&Record| {
             Call::of(&record.request).is_some_and(|call| {
-                let puts = |act: &Act<'_>| matches!(act, Act::Put { value: put, .. } if *put == value);
+                let puts = |act: &CallOp<'_>| matches!(act, CallOp::Put { value: put, .. } if *put == value);
                 call.then.iter().chain(&call.otherwise).any(puts)
             })
         };

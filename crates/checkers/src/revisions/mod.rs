@@ -1,7 +1,7 @@
 //! Checks strict serializability: every write transaction has a revision, and the order of revisions must explain
 //! every response and agree with real time.
 
-mod apart;
+mod key_groups;
 mod known;
 mod makers;
 mod observed;
@@ -12,7 +12,7 @@ pub(crate) use known::Known;
 pub(crate) use replay::Replayed;
 pub(crate) use store::Change;
 
-use crate::call::Said;
+use crate::call::CallResponse;
 use crate::history::Record;
 use crate::names::Names;
 use crate::{Check, Settings, Verdict};
@@ -36,7 +36,7 @@ pub(crate) fn check<'a>(
     let count = |of_past: bool| {
         history
             .iter()
-            .filter(|record| past(record) == of_past && Said::of(record).is_some())
+            .filter(|record| past(record) == of_past && CallResponse::of(record).is_some())
             .count() as u64
     };
     let mut order = Verdict::Ok;

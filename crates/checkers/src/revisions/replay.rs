@@ -8,12 +8,12 @@
 use std::collections::{HashMap, HashSet};
 use std::ops::{Range, RangeInclusive};
 
-use super::apart::Apart;
+use super::key_groups::KeyGroups;
 use super::known::{self, Known, Trace};
 use super::makers::{self, Maker, Makers};
 use super::observed::{Contradiction, Observed};
 use super::store::{Change, Difference, Store};
-use crate::call::{Call, Said, Span};
+use crate::call::{Call, CallResponse, Span};
 use crate::history::{Record, Reply, Request};
 use crate::names::{Id, Names};
 use crate::report::Verdict;
@@ -116,7 +116,7 @@ impl<'a> Replay<'_, 'a> {
             made: Vec::new(),
             used: HashSet::new(),
             choices: Vec::new(),
-            apart: Apart::of(self.history, self.names),
+            key_groups: KeyGroups::of(self.history, self.names),
             wrong: HashSet::new(),
             again: 0,
             again_max: AGAIN_MIN.max((last + 1 - first) * AGAIN_PER_REVISION_MAX),
@@ -144,7 +144,7 @@ fn reads(history: &[Record], include: impl Fn(&Record) -> bool) -> Vec<(u64, usi
     let mut reads: Vec<(u64, usize)> = Vec::new();
     for (index, record) in history.iter().enumerate() {
         let Some(answer) = record.answer() else { continue };
-        let says = match Said::of(record) {
+        let says = match CallResponse::of(record) {
             Some(said) => !said.wrote() && include(record),
             None => Remains::of(record).is_some(),
         };
@@ -187,7 +187,7 @@ fn base(writers: &HashMap<u64, usize>, traces: &HashMap<u64, Vec<Trace<'_>>>, hi
         .iter()
         .filter(|record| record.request.as_of().is_none())
         .filter_map(|record| {
-            Said::of(record)
+            CallResponse::of(record)
                 .and(record.answer())
                 .map(|answer| answer.revision)
         });
@@ -225,7 +225,7 @@ struct Run<'r, 'a> {
     made: Vec<(u64, Maker)>,
     used: HashSet<Maker>,
     choices: Vec<Choice>,
-    apart: Apart,
+    key_groups: KeyGroups,
     /// The groups of keys with contradictions; `None` stands for all groups.
     wrong: HashSet<Option<Id>>,
     /// Number of revisions replayed since the first contradiction.
@@ -271,7 +271,7 @@ impl<'a> Run<'_, 'a> {
                 .keys
                 .into_iter()
                 .flatten()
-                .map(|id| Some(self.apart.group(id))),
+                .map(|id| Some(self.key_groups.group(id))),
         );
         if self
             .furthest
@@ -285,7 +285,7 @@ impl<'a> Run<'_, 'a> {
     /// Executes an acknowledged write.
     fn write(&mut self, writer: usize, revision: u64) -> Result<(), Wrong> {
         let record = &self.replay.history[writer];
-        let (Some(call), Some(said)) = (Call::of(&record.request), Said::of(record)) else {
+        let (Some(call), Some(said)) = (Call::of(&record.request), CallResponse::of(record)) else {
             return Ok(());
         };
         let done_from = self.store.changes.len();
@@ -328,7 +328,7 @@ impl<'a> Run<'_, 'a> {
 
     fn read_one(&mut self, index: usize, revision: u64) -> Result<(), Wrong> {
         let record = &self.replay.history[index];
-        let (Some(call), Some(said)) = (Call::of(&record.request), Said::of(record)) else {
+        let (Some(call), Some(said)) = (Call::of(&record.request), CallResponse::of(record)) else {
             return Remains::of(record).map_or(Ok(()), |remains| self.remains(record, &remains, revision));
         };
         let done_from = self.store.changes.len();
@@ -503,7 +503,7 @@ impl<'a> Run<'_, 'a> {
         of_any
             || made
                 .into_iter()
-                .any(|change| self.wrong.contains(&Some(self.apart.group(change.key))))
+                .any(|change| self.wrong.contains(&Some(self.key_groups.group(change.key))))
     }
 
     fn unexplained(&self, revision: u64) -> Wrong {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use crate::call::{Act, Call, Guard, Said, Saw, Span};
+use crate::call::{Call, CallOp, CallResponse, Guard, OpResponse, Span};
 use crate::history::KeyValue;
 use crate::names::{Id, Names};
 
@@ -86,14 +86,14 @@ impl<'a> Store<'a> {
         }
     }
 
-    fn step(&mut self, act: &Act<'a>, revision: u64) -> Result<'a> {
+    fn step(&mut self, act: &CallOp<'a>, revision: u64) -> Result<'a> {
         match act {
-            Act::Read(span) => Result::Kvs(self.read(*span)),
-            Act::Put { key, value, lease } => {
+            CallOp::Read(span) => Result::Kvs(self.read(*span)),
+            CallOp::Put { key, value, lease } => {
                 self.put(key, value, *lease, revision);
                 Result::Put
             }
-            Act::Delete(span) => Result::Deleted(self.delete(*span, revision)),
+            CallOp::Delete(span) => Result::Deleted(self.delete(*span, revision)),
         }
     }
 
@@ -194,7 +194,7 @@ impl<'a> Store<'a> {
 
 impl Done<'_> {
     /// The first difference between this result and the response that a client received.
-    pub(super) fn differs(&self, said: &Said<'_>, names: &Names) -> Option<Difference> {
+    pub(super) fn differs(&self, said: &CallResponse<'_>, names: &Names) -> Option<Difference> {
         if self.succeeded != said.succeeded {
             let hold = if self.succeeded { "succeed" } else { "fail" };
             return Some(Difference::new(format!("the compares {hold}"), None));
@@ -213,13 +213,13 @@ impl Done<'_> {
 }
 
 impl Result<'_> {
-    fn differs(&self, saw: &Saw<'_>, names: &Names) -> Option<Difference> {
+    fn differs(&self, saw: &OpResponse<'_>, names: &Names) -> Option<Difference> {
         let text = match (self, saw) {
-            (Result::Put, Saw::Put) => return None,
-            (Result::Deleted(count), Saw::Deleted(said)) if count == said => return None,
-            (Result::Deleted(count), Saw::Deleted(_)) => format!("there were {count} keys to delete"),
-            (Result::Kvs(kvs), Saw::Kvs(said)) => return differ(kvs, said, names),
-            (Result::Kvs(kvs), Saw::Elements(said)) => {
+            (Result::Put, OpResponse::Put) => return None,
+            (Result::Deleted(count), OpResponse::Deleted(said)) if count == said => return None,
+            (Result::Deleted(count), OpResponse::Deleted(_)) => format!("there were {count} keys to delete"),
+            (Result::Kvs(kvs), OpResponse::Kvs(said)) => return differ(kvs, said, names),
+            (Result::Kvs(kvs), OpResponse::Elements(said)) => {
                 // Names include the prefix of the set, elements do not.
                 let same = |((id, value), element): (&(Id, Value<'_>), &String)| {
                     value.value == element && names.name(*id).ends_with(element.as_str())

@@ -3,16 +3,16 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crate::call::{Act, Call, Span};
+use crate::call::{Call, CallOp, Span};
 use crate::history::{Keys, Record, Request};
 use crate::names::{Id, Names, owner_key};
 
 /// The groups of keys, as a disjoint-set forest.
-pub(super) struct Apart(Vec<Id>);
+pub(super) struct KeyGroups(Vec<Id>);
 
-impl Apart {
-    pub(super) fn of(history: &[Record], names: &Names) -> Apart {
-        let mut apart = Apart((0..names.len() as Id).collect());
+impl KeyGroups {
+    pub(super) fn of(history: &[Record], names: &Names) -> KeyGroups {
+        let mut key_groups = KeyGroups((0..names.len() as Id).collect());
         let mut leases: HashMap<i64, Id> = HashMap::new();
         let mut ranges: HashSet<&str> = HashSet::new();
         for record in history {
@@ -34,13 +34,13 @@ impl Apart {
             };
             if let Some((lease, id)) = attached {
                 let first = *leases.entry(lease).or_insert(id);
-                apart.join(first, id);
+                key_groups.join(first, id);
             }
             if let Some(call) = Call::of(&record.request) {
-                apart.join_call(&call, names, &mut ranges, &mut leases);
+                key_groups.join_call(&call, names, &mut ranges, &mut leases);
             }
         }
-        apart
+        key_groups
     }
 
     fn join_call<'a>(
@@ -51,17 +51,17 @@ impl Apart {
         leases: &mut HashMap<i64, Id>,
     ) {
         let mut first: Option<Id> = None;
-        let mut join = |apart: &mut Apart, id: Id| {
+        let mut join = |key_groups: &mut KeyGroups, id: Id| {
             let first = *first.get_or_insert(id);
-            apart.join(first, id);
+            key_groups.join(first, id);
         };
         for id in call.compares.iter().filter_map(|(key, _)| names.id(key)) {
             join(self, id);
         }
         for act in call.then.iter().chain(&call.otherwise) {
             match act {
-                Act::Read(_) => {}
-                Act::Put { key, lease, .. } => {
+                CallOp::Read(_) => {}
+                CallOp::Put { key, lease, .. } => {
                     if let Some(id) = names.id(key) {
                         join(self, id);
                         if let Some(lease) = lease {
@@ -71,7 +71,7 @@ impl Apart {
                     }
                 }
                 // All keys of a range are joined the first time; after that, one of them represents the range.
-                Act::Delete(span) => {
+                CallOp::Delete(span) => {
                     let ids = names.ids(*span);
                     let known = matches!(span, Span::Prefix(prefix) if !ranges.insert(prefix));
                     let count = if known { 1 } else { ids.len() };
