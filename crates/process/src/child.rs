@@ -33,7 +33,7 @@ pub struct NodeFlags<'a> {
     pub data_dir: &'a Path,
     /// Where it listens for clients, and what it advertises to them.
     pub client_url: &'a str,
-    /// The same for its peers.
+    /// The URL at which the node listens for peers, and which it advertises to them.
     pub peer_url: &'a str,
     /// The name and the peer URL of every member, including this one.
     pub members: &'a [(String, String)],
@@ -295,7 +295,7 @@ impl Running {
 
     /// Kills the processes that it has started and left behind.
     pub fn kill_rest(&self) {
-        // There are none, unless it is a wrapper such as a shell.
+        // The process group is empty by now, unless the child was a wrapper such as a shell.
         let _ = kill_process_group(self.pid, Signal::KILL);
     }
 

@@ -1,6 +1,6 @@
-//! Log levels as people write them.
+//! Normalizes user-supplied log levels and filters.
 //!
-//! To `tracing`, a word that is no level is the name of a module, and modules that a filter does not name log nothing. So any slip would
+//! `tracing` treats an unknown level as a module name, and modules that a filter does not name log nothing. So a typo would
 //! turn the log off.
 
 use tracing::level_filters::LevelFilter;

@@ -1,4 +1,4 @@
-//! Numbers and IDs as people copy them from one of our programs to another.
+//! Parses numbers and IDs in the formats in which Quorate's programs print them.
 
 use std::borrow::Cow;
 

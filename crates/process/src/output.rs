@@ -58,7 +58,7 @@ pub async fn closed() {
                 match has_no_reader(None) {
                     Err(Errno::INTR) => {}
                     Ok(true) => break,
-                    // It is impossible to find out, so `closed` never completes.
+                    // A closed reader cannot be detected, so `closed` never completes.
                     Ok(false) | Err(_) => return mem::forget(left),
                 }
             }

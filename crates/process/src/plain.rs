@@ -1,4 +1,4 @@
-//! Text from other people and programs, in a form that a terminal only shows.
+//! Escapes untrusted text, so that a terminal displays it without interpreting it.
 //!
 //! Names may contain anything. Printed as they are, they could move the cursor, forge a line, or reverse the text after them.
 //!
@@ -56,7 +56,7 @@ impl Write for Escaping<'_> {
     }
 }
 
-/// The same JSON value, with escapes also for the [control characters](is_control) that JSON allows in strings.
+/// Returns equivalent JSON that also escapes the [control characters](is_control) that JSON allows in strings.
 #[must_use]
 pub fn json(text: &str) -> String {
     let mut out = String::with_capacity(text.len());

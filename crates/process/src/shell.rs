@@ -1,4 +1,4 @@
-//! Words of commands that people paste into a shell. `kv-node/console/shell.js` does the same for the console.
+//! Quotes the arguments of commands that people paste into a shell. `kv-node/console/shell.js` does the same for the console.
 //!
 //! The crate `shlex` would leave control characters and bytes that are not UTF-8 in its quotes. Terminals act on the former, and
 //! neither survives being copied from a screen.

@@ -20,7 +20,7 @@ use tokio::{
 const SETTINGS: &str = "/etc/resolv.conf";
 const PORT: u16 = 53;
 /// How long a server may take to respond, as in the resolver of the C library.
-const PATIENCE: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a response over UDP that is not truncated.
 const DATAGRAM_BYTES: usize = 512;
 
@@ -77,7 +77,7 @@ async fn listed(servers: &[SocketAddr], service: &str, domain: &str, suffix: &st
 async fn ask_any(servers: &[SocketAddr], name: &str) -> Result<Vec<String>> {
     let mut failure = None;
     for server in servers {
-        let answer = timeout(PATIENCE, ask(*server, name)).await;
+        let answer = timeout(QUERY_TIMEOUT, ask(*server, name)).await;
         match answer.unwrap_or_else(|_| Err(Error::new(ErrorKind::TimedOut, "no response"))) {
             Ok(targets) => return Ok(targets),
             Err(error) => failure = Some(Error::new(error.kind(), format!("DNS server {server}: {error}"))),

@@ -1,4 +1,4 @@
-//! Points in time as people type and read them.
+//! Parses and formats points in time.
 
 mod forms;
 mod pasted;
@@ -25,7 +25,7 @@ pub enum When {
     Revision(i64),
     /// Milliseconds since 1970.
     At(u64),
-    /// So long before now.
+    /// A duration before the current time.
     Ago(Duration),
 }
 

@@ -1,4 +1,4 @@
-//! Flags and variables as scripts, env files and templates deliver them.
+//! Normalizes flags and environment variables that come from scripts, env files and templates.
 //!
 //! They are brought into the form that clap expects before it parses them, so that no flag has to care. clap reads variables itself, and
 //! a process cannot safely change its own, so a variable that needs a change is passed as a flag instead.

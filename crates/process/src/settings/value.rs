@@ -1,4 +1,4 @@
-//! What the value of a flag or variable means.
+//! Normalizes the value of a flag or environment variable.
 
 use std::{
     any::TypeId,

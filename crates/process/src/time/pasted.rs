@@ -1,4 +1,4 @@
-//! Times as other programs print them, and as people say them.
+//! Parses times in the formats of other programs and in natural language.
 //!
 //! A wrong guess, such as which zone `CST` is, would revert keys to the wrong hour. Only the forms in [`forms`] are therefore read, and
 //! only if they name a single moment.
@@ -309,7 +309,7 @@ mod tests {
         let evening = |text| read(text, "2026-03-02T01:00:00Z".parse().unwrap(), Some(&new_york));
         assert_eq!(evening("00:30 UTC"), at("2026-03-02T00:30:00Z"));
         assert_eq!(evening("23:30 UTC"), at("2026-03-01T23:30:00Z"));
-        // It stays in the future, where the node rejects it.
+        // The time stays in the future, where the node rejects it.
         assert_eq!(evening("01:30 UTC"), at("2026-03-02T01:30:00Z"));
         assert_eq!(evening("23:30 UTC -1 day"), Err(Refusal::AmbiguousDay));
         assert_eq!(evening("yesterday 23:30 UTC"), Err(Refusal::AmbiguousDay));
