@@ -18,16 +18,16 @@ pub struct Address {
 /// Why a text is not an address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
-    /// It has an unknown scheme.
+    /// The address has an unknown scheme.
     #[error("unknown scheme {0:?}: expected http:// or https://")]
     Scheme(String),
-    /// It has no valid host name.
+    /// The address has no valid host name.
     #[error("no host name in {0:?}: expected HOST:PORT")]
     Host(String),
     /// The part after the colon is not a port.
     #[error("{0:?} is not a port (1 to 65535): expected HOST:PORT")]
     Port(String),
-    /// It has a path, a query or a user, which would have no effect. The text is without the password of the user.
+    /// The address has a path, a query or a user, which would have no effect. The text is without the password of the user.
     #[error("{0:?} has more than a host and a port: expected HOST:PORT")]
     More(String),
 }

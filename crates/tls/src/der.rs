@@ -1,4 +1,4 @@
-//! Takes DER apart and puts it together, without changing the bytes of its elements.
+//! Splits and assembles DER structures, without changing the bytes of their elements.
 
 use x509_parser::asn1_rs::{Any, FromDer};
 

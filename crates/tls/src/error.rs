@@ -150,7 +150,7 @@ fn explain_tls(error: &Error) -> String {
 
 /// In the error for a certificate of the CA that `quorate certs` makes for members.
 pub const FROM_PEER_CA: &str = "it belongs to a node's peer port";
-/// The same for the CA of clients.
+/// Part of the error for a certificate of the CA that `quorate certs` makes for clients.
 pub const FROM_CLIENT_CA: &str = "it belongs to a client port";
 /// The most characters of a name that the other side has chosen.
 const NAME_CHARS_MAX: usize = 100;

@@ -1,4 +1,4 @@
-//! The files that flags name. Errors name the flag and the file.
+//! Loads the TLS files given in flags. Errors name the flag and the file.
 
 use std::{
     io,

@@ -1,4 +1,4 @@
-//! Who owns a certificate.
+//! The identity of a certificate's owner.
 
 use std::sync::Arc;
 

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use crate::TlsError;
 
 /// Minimum interval between checks of the files. They are only checked when a connection is made.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Identifies a version of a file: inode, modification time in seconds and nanoseconds, length. Replacing a
 /// symbolic link, as Kubernetes does, changes the inode.
@@ -31,7 +31,7 @@ pub(crate) struct Reloading<T> {
     paths: Vec<PathBuf>,
     load: Load<T>,
     current: ArcSwap<T>,
-    looked: Mutex<(Instant, Vec<Stamp>)>,
+    last_check: Mutex<(Instant, Vec<Stamp>)>,
     failure: Mutex<Option<String>>,
 }
 
@@ -50,23 +50,23 @@ impl<T> Reloading<T> {
             current: ArcSwap::from_pointee(load()?),
             paths,
             load: Box::new(load),
-            looked: Mutex::new((Instant::now(), stamps)),
+            last_check: Mutex::new((Instant::now(), stamps)),
             failure: Mutex::default(),
         })
     }
 
-    /// The value of the files as they were at most [`LOOK_INTERVAL`] ago. If they cannot be used, the last
+    /// The value of the files as they were at most [`CHECK_INTERVAL`] ago. If they cannot be used, the last
     /// valid value is kept.
     pub(crate) fn current(&self) -> Arc<T> {
-        if let Some(mut looked) = self.looked.try_lock()
-            && looked.0.elapsed() >= LOOK_INTERVAL
+        if let Some(mut last_check) = self.last_check.try_lock()
+            && last_check.0.elapsed() >= CHECK_INTERVAL
         {
-            looked.0 = Instant::now();
+            last_check.0 = Instant::now();
             let stamps: Vec<Stamp> = self.paths.iter().map(stamp).collect();
-            if stamps != looked.1 {
+            if stamps != last_check.1 {
                 // Stored even if loading fails. So a half-finished renewal is logged once, and the next check
                 // notices when it is complete.
-                looked.1 = stamps;
+                last_check.1 = stamps;
                 self.reload();
             }
         }

@@ -42,7 +42,7 @@ const EXTENSIONS: u8 = 0xa3;
 enum Role {
     /// Its owner is the other side of the connection.
     Leaf,
-    /// It vouches for another certificate.
+    /// The certificate is the issuer of another one.
     Issuer,
 }
 
@@ -84,7 +84,8 @@ impl<'a> StandIn<'a> {
         StandIn::changed(certificate, role).unwrap_or_else(|| StandIn::unchanged(certificate))
     }
 
-    /// It stands for itself. Otherwise a copy that nobody has signed would be accepted if its original came later in the chain.
+    /// Records an unchanged certificate as its own original. Otherwise a copy that nobody has signed would be accepted if
+    /// its original came later in the chain.
     fn unchanged(certificate: &'a [u8]) -> StandIn<'a> {
         let signed = der::fields(certificate).and_then(|fields| fields.first().copied());
         StandIn {

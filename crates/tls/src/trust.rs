@@ -87,7 +87,7 @@ pub(crate) struct Trusted {
     certificates: Vec<CertificateDer<'static>>,
     /// Their subjects, which tell a client which of its certificates to present.
     subjects: Vec<DistinguishedName>,
-    /// Those that may issue others.
+    /// The trusted certificates that may issue others.
     issuers: RootCertStore,
     /// The certificates that they have revoked.
     revoked: Vec<CertRevocationList<'static>>,
@@ -179,7 +179,7 @@ impl Trusted {
     fn bad_signature(&self, chain: Chain<'_>) -> Error {
         let presented = std::iter::once(chain.leaf).chain(chain.intermediates);
         let presented: Vec<_> = presented.filter_map(parsed).collect();
-        // It was mistaken for the work of a trusted certificate with the same name.
+        // A self-signed certificate fails the signature check if a trusted one has the same name. The real cause is an unknown issuer.
         if parsed(chain.leaf).is_some_and(|leaf| leaf.subject().as_raw() == leaf.issuer().as_raw()) {
             return CertificateError::UnknownIssuer.into();
         }

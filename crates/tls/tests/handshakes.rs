@@ -279,7 +279,7 @@ async fn a_certificate_that_is_trusted_itself() {
     }
 }
 
-/// It is trusted only for itself. Otherwise the owner of its key could impersonate anyone.
+/// A listed certificate that is not a CA is trusted only for itself. Otherwise the owner of its key could impersonate anyone.
 #[tokio::test]
 async fn a_trusted_certificate_that_is_not_a_ca_cannot_issue_others() {
     let World {

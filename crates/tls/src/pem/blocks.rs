@@ -172,7 +172,7 @@ impl Reader {
                 (_, Some((.., text))) => text.extend(part.chars().filter(|c| !is_blank(*c))),
                 (_, None) => {
                     has_text |= !part.chars().all(|c| is_blank(c) || "\"'".contains(c));
-                    self.look_at(part, follows_dashes);
+                    self.scan(part, follows_dashes);
                 }
             }
             follows_dashes = true;
@@ -180,7 +180,7 @@ impl Reader {
     }
 
     /// Notices text outside of blocks that should be inside one.
-    fn look_at(&mut self, text: &str, follows_dashes: bool) {
+    fn scan(&mut self, text: &str, follows_dashes: bool) {
         if self.blocks.stray.is_some() {
             return;
         }

@@ -18,7 +18,7 @@ use crate::stand_in::{OfOriginals, StandIn};
 pub(super) struct Chain<'a> {
     /// Its own certificate.
     pub(super) leaf: &'a CertificateDer<'a>,
-    /// Those of CAs, in any order.
+    /// The certificates of intermediate CAs, in any order.
     pub(super) intermediates: &'a [CertificateDer<'a>],
 }
 
