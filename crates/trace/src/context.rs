@@ -59,7 +59,7 @@ impl Context {
         if headers.contains_key(TRACESTATE)
             && Context::of(headers).is_none_or(|known| known.trace != self.trace)
         {
-            // It belongs to another trace.
+            // The `tracestate` header belongs to another trace.
             headers.remove(TRACESTATE);
         }
         if let Ok(value) = HeaderValue::try_from(self.header()) {

@@ -136,7 +136,7 @@ struct Sender {
 }
 
 impl SpanExporter for Sender {
-    /// It may block, because the SDK's thread does nothing else.
+    /// This method may block, because the SDK's thread does nothing else.
     async fn export(&self, spans: Vec<SpanData>) -> OTelSdkResult {
         let count = spans.len();
         self.backlog.waiting.fetch_sub(count, Relaxed);

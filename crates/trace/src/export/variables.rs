@@ -14,7 +14,7 @@ pub(super) type Lookup<'a> = &'a dyn Fn(&str) -> Option<OsString>;
 
 pub(super) struct Variables<'a> {
     lookup: Lookup<'a>,
-    /// They contain no values, which may be secrets.
+    /// Warnings never quote the values of variables, which may be secrets.
     pub(super) warnings: Vec<String>,
 }
 
