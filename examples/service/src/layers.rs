@@ -1,4 +1,4 @@
-//! What happens around the handler of a request.
+//! Middleware for all requests.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! The life of a service.
+//! Starts a service, announces it in the store, and shuts it down.
 
 use std::fmt::Display;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! How pages call the other services: through the balancer, like everybody else.
+//! The client with which pages call the other services, through the balancer.
 
 use std::time::Duration;
 
