@@ -25,7 +25,7 @@ const ANSWER_BYTES_MAX: usize = 128 << 20;
 /// Timeout for the other endpoints if one reaches no majority. A node needs about a second for its first report.
 const OTHERS_WITHIN: Duration = Duration::from_secs(2);
 
-/// An older response of a member says nothing about the present.
+/// Maximum age of a member's last response for it to count as reachable, in milliseconds.
 const FRESH_MS: u64 = 3_000;
 
 /// Marks a status, see [`is_turned_away`].
@@ -152,7 +152,7 @@ pub struct ClusterReport {
 
 impl ClusterReport {
     /// The number of voters that have just responded to the reporting member.
-    fn witnesses(&self) -> usize {
+    fn responding_voters(&self) -> usize {
         let voters = self
             .cluster
             .members
@@ -164,11 +164,11 @@ impl ClusterReport {
     }
 
     fn rank(&self) -> (bool, usize) {
-        (self.cluster.leader.is_some(), self.witnesses())
+        (self.cluster.leader.is_some(), self.responding_voters())
     }
 
     fn is_of_majority(&self) -> bool {
-        self.cluster.leader.is_some() && self.witnesses() > self.cluster.voters / 2
+        self.cluster.leader.is_some() && self.responding_voters() > self.cluster.voters / 2
     }
 }
 
@@ -181,7 +181,7 @@ pub async fn cluster_report(client: &Client) -> Result<ClusterReport, Error> {
     if best.is_of_majority() {
         return Ok(best);
     }
-    // That member may be cut off from the others.
+    // The member that answered may be cut off from the others.
     let limits = client.limits_within(OTHERS_WITHIN.min(client.limits().request));
     let mut others = FuturesUnordered::new();
     for connection in client.pool().connections() {

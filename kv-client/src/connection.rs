@@ -31,7 +31,7 @@ use crate::{Config, Error};
 /// Bytes that a server can send ahead for one request. Large enough for fast reads of large ranges; also the
 /// most that is buffered for a watch that the application does not read.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// The same for a whole connection: the most that HTTP/2 allows, so that unread watches do not block other
+/// The flow-control window of a connection: the most that HTTP/2 allows, so that unread watches do not block other
 /// requests. It also keeps a paused watch from closing the connection: h2 0.4.20 counts unread frames of less
 /// than 256 bytes against a budget that grows with this window, and fails all requests of the connection with
 /// `too_many_data_frames` when it is spent. With hyper's default window, about 10,000 small events suffice. A node that is starting
@@ -81,7 +81,7 @@ impl Dialer {
         })
     }
 
-    /// The same with other options than the defaults.
+    /// Replaces the default options.
     #[must_use]
     pub fn with(self, options: Options) -> Dialer {
         let options = Arc::new(options);
@@ -320,13 +320,13 @@ const TOKEN: &str = "token";
 // Deliberately without a source: tonic would derive its own status code from it.
 #[derive(Debug, thiserror::Error)]
 pub enum SendError {
-    /// It was not sent. The text is a hint for the user.
+    /// The request was not sent. The text is a hint for the user.
     #[error("not sent: {}{}", describe(.0), .1)]
     NotSent(hyper::Error, &'static str),
     /// The server did not process it, for example because it is shutting down.
     #[error("refused by the server: {}", describe(.0))]
     Refused(hyper::Error),
-    /// It may have reached the server.
+    /// The request may have reached the server.
     #[error("connection lost: {}", describe(.0))]
     Broken(hyper::Error),
     /// The server does not speak gRPC.

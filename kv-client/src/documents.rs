@@ -101,7 +101,7 @@ impl<T: Serialize + DeserializeOwned> Documents<T> {
         }
     }
 
-    /// The same documents. Those that are written through this value are deleted when the lease with this ID ends.
+    /// Returns a handle to these documents that attaches its writes to the lease with this ID, so they are deleted when it ends.
     #[must_use]
     pub fn with_lease(&self, id: i64) -> Documents<T> {
         Documents {

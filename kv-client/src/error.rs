@@ -1,4 +1,4 @@
-//! Why calls fail.
+//! The errors of client calls.
 
 use std::fmt;
 
@@ -81,9 +81,9 @@ impl Error {
 /// How a lease was lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseLoss {
-    /// It expired or was revoked.
+    /// The lease expired or was revoked.
     Ended,
-    /// It could not be renewed within its TTL, and may have expired.
+    /// The lease could not be renewed within its TTL, and may have expired.
     Unconfirmed,
 }
 

@@ -1,4 +1,4 @@
-//! Which attempts a call makes, and which error it returns.
+//! Retries a call across endpoints, and chooses the error to return.
 //!
 //! A write tries one endpoint after another, and stops at the first attempt that may have been executed. A read also
 //! starts a second attempt on another endpoint when the first one is slow, and uses the first response.
@@ -314,7 +314,7 @@ impl Record {
 
     fn add(&mut self, index: usize, began: Instant, failure: Failure) {
         if failure.code == Code::DeadlineExceeded {
-            // It had no time to be refused like the attempts before it, so those tell the reason.
+            // This attempt began too late to be refused before the deadline, so report the reason of the earlier ones.
             if self.is_any(Kind::NoLeader) && !self.has_time_at(began) {
                 return;
             }

@@ -1,4 +1,4 @@
-//! Who changed which keys and when, and who loads the store. etcd has no such calls.
+//! Calls for key history and usage statistics. etcd has no such calls.
 
 use std::{
     fmt,
@@ -28,7 +28,7 @@ pub enum When {
     Revision(i64),
     /// A time.
     At(SystemTime),
-    /// So long ago, by the clock of the server.
+    /// A duration before the server's current time.
     Ago(Duration),
 }
 
@@ -80,7 +80,7 @@ impl HistoryRequest {
         }
     }
 
-    /// The same for all keys with a prefix, including deleted ones.
+    /// Like [`HistoryRequest::key`], for all keys with a prefix, including deleted ones.
     pub fn prefix(prefix: impl Into<Bytes>) -> HistoryRequest {
         HistoryRequest {
             is_prefix: true,

@@ -107,7 +107,7 @@ async fn enter(client: &Client, lease: i64, name: &[u8], value: Bytes) -> Result
                 tokio::time::sleep(PAUSE).await;
                 continue;
             }
-            // These would tell the caller that it has no entry. The attempts end when its lease is lost.
+            // Returning these errors would tell the caller that it has no entry. The attempts end when its lease is lost.
             Err(Error::NoQuorum { .. } | Error::Timeout { .. }) if may_have_entered => {
                 tokio::time::sleep(PAUSE).await;
                 continue;

@@ -98,9 +98,9 @@ impl Client {
     pub async fn change_standby_in(
         &self,
         change: Bytes,
-        tenure: Option<(u64, u64)>,
+        primary_epoch: Option<(u64, u64)>,
     ) -> Result<Standby, Error> {
-        let path = &tenure.map_or(PATH.to_owned(), |(history, promotions)| {
+        let path = &primary_epoch.map_or(PATH.to_owned(), |(history, promotions)| {
             format!("{PATH}?history={history}&promotions={promotions}")
         });
         let call = |channel: Channel| {

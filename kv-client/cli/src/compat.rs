@@ -108,13 +108,13 @@ fn with_public_fields(cli: Cli) -> Option<CommandLine> {
 }
 
 impl CommandLine {
-    /// The same as [`command`], with all commands and flags.
+    /// Builds the parser like [`command`], with all commands and flags.
     #[must_use]
     pub fn command(program: &str) -> clap::Command {
         Cli::parser(program)
     }
 
-    /// The same as [`parse()`], with all commands.
+    /// Parses a command line like [`parse()`], with all commands.
     ///
     /// # Errors
     /// If the command line is invalid, or asks for help.
@@ -124,7 +124,7 @@ impl CommandLine {
             .unwrap_or_else(|| CommandLine::Other(cli.global.released.clone(), OtherCommand(cli))))
     }
 
-    /// The same as [`run()`], for all commands.
+    /// Runs the command like [`run()`], for all commands.
     pub fn run(self) -> LocalBoxFuture<'static, ExitCode> {
         self.into_cli().run()
     }

@@ -24,7 +24,7 @@ const GROUPS: [(&str, &str); 9] = [
     ("This program", "repl completion version help"),
 ];
 
-/// The same program, with its commands in groups in `-h` and `--help`. Commands that are added afterwards are not listed.
+/// Groups the commands of `program` by subject in `-h` and `--help`. Commands that are added afterwards are not listed.
 #[must_use]
 pub fn with_grouped_help(program: Command) -> Command {
     // clap adds its own only when it parses.

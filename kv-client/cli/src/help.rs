@@ -86,7 +86,7 @@ pub(super) fn named(parser: Command, program: &str) -> Command {
         .mut_subcommands(|command| with_help(command, program))
 }
 
-/// The same command, except that empty environment variables count as missing. Compose files pass on variables that may not
+/// Makes `command` treat empty environment variables as missing. Compose files pass on variables that may not
 /// be set. The help does not show variables that contain a key or a URL with a password.
 #[must_use]
 pub fn without_empty_variables(command: Command) -> Command {
@@ -106,7 +106,7 @@ pub fn without_empty_variables(command: Command) -> Command {
 
 /// Adds exit codes and output formats to the help of a command and its subcommands.
 fn with_help(command: Command, program: &str) -> Command {
-    // It only prints a script: exit codes and output formats do not apply.
+    // `completion` only prints a script: exit codes and output formats do not apply.
     if command.get_name() == "completion" {
         return command;
     }

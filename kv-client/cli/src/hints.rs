@@ -1,4 +1,4 @@
-//! What to do about an error, by its text.
+//! Chooses the hint for an error by matching its message.
 
 use kv_tls::internals::FROM_PEER_CA;
 use tonic::Code;

@@ -222,7 +222,7 @@ impl Session {
     }
 
     async fn member_add(&self, name: &str, peer_urls: &[String], is_learner: bool) -> Outcome {
-        // These formats do not contain the settings.
+        // JSON and protobuf output do not contain the new member's settings, so any name is safe there.
         if name.contains(NOT_IN_LISTS) && !matches!(self.write_out, Some(WriteOut::Json | WriteOut::Protobuf))
         {
             return Err(Failure::usage(

@@ -7,7 +7,8 @@ use super::lines::{Lines, SharedStdin};
 
 /// The longest line that is read as a password, in bytes.
 const PASSWORD_BYTES_MAX: usize = 4096;
-/// The same for a terminal. Linux drops the rest of a line after 4095 bytes, so a line of that length may have been cut.
+/// The longest password from a terminal, in bytes. Linux drops the rest of a line after 4095 bytes, so a line of that length
+/// may have been cut.
 const TERMINAL_BYTES_MAX: usize = 4094;
 
 /// Prompts for a password at the terminal.

@@ -64,10 +64,10 @@ impl Program {
         self.code(status, &variables)
     }
 
-    /// The same, but if this process is asked to stop, it passes that on, and waits until the program has ended in its own time.
+    /// Like `run`, but forwards a stop signal to the program, and waits until it has exited.
     ///
-    /// With `as_group`, everything that the program has started is asked and killed with it: a script is nothing but the
-    /// programs that it runs. They get a process group of their own, which signals from a terminal do not reach.
+    /// With `as_group`, the program's descendants are signalled and killed with it, because they do the work of a script.
+    /// They get a separate process group, which signals from a terminal do not reach.
     pub(super) async fn run_until_asked<const N: usize>(
         &self,
         variables: [Variable; N],

@@ -1,4 +1,4 @@
-//! Warns if a second argument makes a range of a key. In `del alan turing`, the quotes around one key are probably missing.
+//! Warns if a second argument turns a key into a range. In `del alan turing`, the quotes around one key are probably missing.
 //!
 //! The deletion is not refused, because etcdctl accepts it and scripts rely on it.
 

@@ -164,7 +164,7 @@ impl Right {
         format!("{} permission for {keys}", self.access())
     }
 
-    /// Those of `role grant-permission`. A key that a shell would change is left to the reader.
+    /// The arguments for `role grant-permission`. A key that a shell would change is replaced by a placeholder.
     fn arguments(&self) -> String {
         let word = |bytes: &[u8], instead: &str| {
             let is_plain = bytes

@@ -137,7 +137,7 @@ impl Global {
         self.client_at_endpoints()
     }
 
-    /// The same without the flags that change the endpoints.
+    /// Like `client`, but ignores the flags that change the endpoints.
     pub(crate) fn client_at_endpoints(&mut self) -> Result<Client, Exit> {
         self.ask_password().map_err(|failure| explain(self, failure))?;
         self.connect(self.config()).map_err(|error| self.report(error))

@@ -28,12 +28,12 @@ writes itself, so nothing is lost. The primary can then follow it as the standby
 With --force, the standby copies what it still can, and proceeds even if the primary does not respond. Writes that it has not copied are lost, and it skips to a much \
 higher revision, so that watchers read everything again. The old primary accepts writes until it sees this cluster or the archive.";
 
-/// Pause between two looks at a promotion.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval between polls of a promotion's state.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time between two lines about the progress of a promotion.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
-/// The report about a cluster is up to a second old, so it may take so many looks to show something new.
-const REPORT_LOOKS: usize = 30;
+/// Maximum number of polls for a change to appear in the cluster report, which is up to a second old.
+const REPORT_POLLS_MAX: usize = 30;
 
 /// Manage a standby started with `node --standby-of`
 #[derive(Clone, Debug, clap::Parser)]
@@ -131,7 +131,7 @@ impl Session {
         let mut shown = String::new();
         let mut shown_at = Instant::now();
         while now.has_cutover {
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             now = self.client.standby().await.map_err(|error| {
                 Failure::new(
                     Exit::OutcomeUnknown,
@@ -156,15 +156,15 @@ impl Session {
         Ok(now)
     }
 
-    /// What the leader says about the standby, once that meets a condition, or else after a while.
+    /// Polls the leader's report on the standby until it satisfies `is_new`, or the limit of polls is reached.
     async fn standby_report(&self, is_new: impl Fn(&Standby) -> bool) -> Result<Option<Standby>, Failure> {
         let mut report = None;
-        for _ in 0..REPORT_LOOKS {
+        for _ in 0..REPORT_POLLS_MAX {
             report = self.client.cluster_with_copies().await?.1.standby;
             if report.as_ref().is_some_and(&is_new) {
                 break;
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(report)
     }
@@ -229,7 +229,7 @@ fn missing(standby: &Standby) -> String {
         behind => format!("; it is known to have {behind} more"),
     };
     let since = match standby.complete_unix_ms {
-        // It has all of an archive even if the primary stopped uploading long ago.
+        // A standby is up to date with an archive even if the primary stopped uploading long ago.
         _ if standby.of.as_deref().is_some_and(is_archive_url) => {
             ". This cluster knows only what has reached the archive: `archive list` shows the time of its last change".to_owned()
         }

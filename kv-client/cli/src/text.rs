@@ -108,7 +108,7 @@ pub(crate) fn quoted(bytes: &[u8]) -> String {
 /// Whether a character is visible on its own. std reveals this only through its escaping, and does not escape
 /// a combining character that follows another character.
 fn is_printable(c: char) -> bool {
-    // It also escapes the apostrophe.
+    // `escape_debug` also escapes the apostrophe.
     c == '\'' || format!("a{c}").escape_debug().count() == 2
 }
 

@@ -141,7 +141,7 @@ impl Session {
         reports
     }
 
-    /// The same for who loads the store. A user who may not know is not asked for again, which would fill the audit log.
+    /// Polls the usage statistics. Stops if the user lacks the permission, because repeated denials would fill the audit log.
     fn usages(&self) -> mpsc::Receiver<Result<Usage, Error>> {
         let (sender, usages) = mpsc::channel(1);
         let client = self.client.clone();

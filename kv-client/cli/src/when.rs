@@ -1,4 +1,4 @@
-//! Times in place of revisions.
+//! Lets commands accept a time in place of a revision.
 
 use std::{
     fmt::Display,

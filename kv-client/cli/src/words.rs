@@ -242,7 +242,7 @@ mod tests {
     }
 
     proptest! {
-        /// So that what `-w fields` and `ETCD_WATCH_VALUE` show can be pasted.
+        /// Users must be able to paste what `-w fields` and `ETCD_WATCH_VALUE` show.
         #[test]
         fn what_is_printed_in_quotes_is_read_back(bytes in any::<Vec<u8>>(), text in any::<String>()) {
             let line = format!("{} {}", text::quoted(&bytes), text::quoted(text.as_bytes()));

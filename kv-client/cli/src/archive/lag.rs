@@ -1,6 +1,7 @@
 //! `archive verify --against-cluster`: whether the archive keeps up with the cluster.
 //!
-//! The age of the archive's newest point cannot tell, because an idle cluster uploads nothing. The age of the first write that it lacks can.
+//! The lag is the age of the first write that the archive lacks. The age of its newest point would mislead, because an idle
+//! cluster uploads nothing.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What an archive itself shows about writes that come after the newest point of a timeline.
+//! Detects from the archive alone that there may be writes after the newest restorable point of a timeline.
 
 use std::fmt;
 
@@ -16,7 +16,7 @@ pub(super) enum Shortfall {
 }
 
 impl Shortfall {
-    /// Those of a timeline, beside all that may be read.
+    /// The shortfalls of the timeline `own`, given all readable timelines.
     pub(super) fn all_of(own: &Timeline, timelines: &[Timeline]) -> Vec<Shortfall> {
         let timeline = own.number;
         let history = |timeline: &Timeline| timeline.lineage().map(|lineage| lineage.id);

@@ -1,4 +1,4 @@
-//! An archive on a command line.
+//! The arguments that select an archive.
 
 use std::{
     io::IsTerminal,

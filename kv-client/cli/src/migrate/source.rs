@@ -221,7 +221,7 @@ impl Source {
             alarm: alarm.into(),
         };
         match self.client.alarm(request).await {
-            // It has no effect the second time. If that fails, the first one may still have been executed.
+            // The request is idempotent, so retry it. If the retry fails, the first attempt may still have been executed.
             Err(unknown @ Error::OutcomeUnknown { .. }) => {
                 self.client.alarm(request).await.or(Err(unknown))?
             }

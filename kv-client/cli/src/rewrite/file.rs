@@ -22,7 +22,7 @@ use super::{job::Job, show::warn_of_leased, spool::Spool};
 use crate::{exit::Failure, lines::SharedStdin, snapshot::progress, text};
 
 const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
-/// So much of a file stays in memory, so that errors in it can be explained.
+/// The number of bytes at the start of a file that stay in memory, so that errors in them can be explained.
 const HEAD_BYTES: usize = 8 << 20;
 
 /// The contents of a file.

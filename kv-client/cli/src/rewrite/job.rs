@@ -1,4 +1,4 @@
-//! The requests that a command stands for: one for everything, or one for each part.
+//! Builds the requests of a rewrite command: a single one, or one for each part.
 
 use bytes::Bytes;
 use kv_client::Rewrite;

@@ -21,7 +21,7 @@ use crate::{
 
 /// The size of a part. Other writes wait behind it.
 const PART_BYTES: usize = 128 << 10;
-/// The same for a preview, which holds nobody up.
+/// The size of a part in a preview, which blocks no writes.
 const PREVIEW_BYTES: usize = 1 << 20;
 /// The longest pause after a part. It is as long as the part has taken, so that others have the cluster half of the time.
 const PAUSE_MAX: Duration = Duration::from_secs(1);

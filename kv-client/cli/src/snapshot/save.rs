@@ -48,7 +48,7 @@ async fn save(
     let file = &regular_file(file)?;
     let new = beside(file, "part");
     let out = private::create(&new).map_err(|error| unwritable(&new, &error))?;
-    let _rest = Rest(&new);
+    let _cleanup = RemoveOnDrop(&new);
     download(client, endpoint, &out, &new, progress("saving")).await?;
     // Checks the file on disk, not the bytes in memory.
     let part = new.clone();
@@ -86,9 +86,9 @@ async fn save_at(client: &Client, endpoint: &str, url: &str) -> Result<Checked, 
 }
 
 /// Removes what is left of a backup that has failed or was cancelled, because it could keep the disk full.
-struct Rest<'a>(&'a Path);
+struct RemoveOnDrop<'a>(&'a Path);
 
-impl Drop for Rest<'_> {
+impl Drop for RemoveOnDrop<'_> {
     fn drop(&mut self) {
         // A complete backup has another name by now.
         let _ = fs::remove_file(self.0);

@@ -1,4 +1,4 @@
-//! Where a backup comes from: a file or a pipe, plain or packed. The contents decide, not the name.
+//! Opens a backup from a file or a pipe, plain or packed. The format is detected from the contents, not the name.
 //!
 //! A database begins with its length. So nothing is written before it is known to be one that fits on the disk, and a stream is
 //! cut off when it goes far beyond that length.

@@ -164,7 +164,7 @@ async fn questions_are_answered_as_by_etcdctl() {
     }
 }
 
-/// These do not change the revision, so the output is identical.
+/// Account changes do not change the revision, so the output is identical.
 #[tokio::test]
 async fn changes_of_accounts_are_shown_as_by_etcdctl() {
     let Some(etcd) = filled().await else { return };
