@@ -71,7 +71,7 @@ impl Drop for AccessLog {
 
 /// A request in progress. Its line is written when this is dropped.
 #[derive(Debug)]
-pub(crate) struct Begun {
+pub(crate) struct PendingLine {
     log: Arc<AccessLog>,
     started: Instant,
     entry: LogLine,
@@ -97,7 +97,7 @@ struct LogLine {
     complete: bool,
 }
 
-impl Begun {
+impl PendingLine {
     /// Records a request.
     #[must_use]
     pub(crate) fn new<B>(
@@ -105,7 +105,7 @@ impl Begun {
         request: &Request<B>,
         client: IpAddr,
         request_id: &str,
-    ) -> Begun {
+    ) -> PendingLine {
         let target = request.uri().path_and_query();
         let entry = LogLine {
             time: Utc::now(),
@@ -123,7 +123,7 @@ impl Begun {
             user_agent: text(request.headers(), &USER_AGENT),
             complete: false,
         };
-        Begun {
+        PendingLine {
             log,
             started: Instant::now(),
             entry,
@@ -131,7 +131,10 @@ impl Begun {
     }
 
     /// Records the status of the response, and returns the response with a body that is logged when it ends.
-    pub(crate) fn answered<B: Body>(mut self: Box<Begun>, response: Response<B>) -> Response<Logged<B>> {
+    pub(crate) fn answered<B: Body>(
+        mut self: Box<PendingLine>,
+        response: Response<B>,
+    ) -> Response<Logged<B>> {
         self.entry.status = response.status().as_u16();
         // The body of such a response is never polled.
         self.entry.complete = self.entry.method == Method::HEAD.as_str() || response.body().is_end_stream();
@@ -146,7 +149,7 @@ impl Begun {
     }
 }
 
-impl Drop for Begun {
+impl Drop for PendingLine {
     fn drop(&mut self) {
         self.entry.duration_ms = self.started.elapsed().as_micros() as f64 / 1000.0;
         self.log.log(&self.entry);
@@ -203,7 +206,7 @@ fn escaped(text: &str) -> String {
 pub(crate) struct Logged<B> {
     body: B,
     /// `None` if there is no log.
-    begun: Option<Box<Begun>>,
+    begun: Option<Box<PendingLine>>,
 }
 
 impl<B> Logged<B> {

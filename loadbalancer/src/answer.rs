@@ -17,31 +17,31 @@ const TOO_MANY: &str = "etcdserver: too many requests";
 /// Why no backend answered a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Trouble {
-    /// No backend accepted it: certainly not executed.
+    /// No backend accepted the request: certainly not executed.
     NotExecuted,
-    /// The connection broke after it was sent: the outcome is unknown.
+    /// The connection broke after the request was sent: the outcome is unknown.
     Broken,
-    /// It was sent, but no response came in time: the outcome is unknown.
+    /// The request was sent, but no response came in time: the outcome is unknown.
     Timeout,
     /// All backends have reached their limit of requests: not executed.
     Full,
-    /// No service has its path: not executed.
+    /// No service has the request's path: not executed.
     NoRoute,
     /// There is no such file: not executed.
     NoFile,
-    /// It would change a file: not executed.
+    /// The request would change a file: not executed.
     NotAllowed,
-    /// Its target or its host is invalid: not executed.
+    /// The request's target or host is invalid: not executed.
     BadTarget,
-    /// A backend could take its path for one of another route: not executed.
+    /// A backend could interpret the path as that of another route: not executed.
     AmbiguousPath,
-    /// It has already passed through this balancer.
+    /// The request has already passed through this balancer.
     Loop,
-    /// It asks for a tunnel.
+    /// The request asks for a tunnel.
     Connect,
-    /// Its body is malformed or ends early: the outcome is unknown.
+    /// The request body is malformed or ends early: the outcome is unknown.
     BadBody,
-    /// Its body has a transfer coding that cannot be passed on.
+    /// The request body has a transfer coding that cannot be passed on.
     Coding,
     /// gRPC for a service that speaks only HTTP/1.1.
     NoGrpc,

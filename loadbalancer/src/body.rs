@@ -243,7 +243,8 @@ impl Drop for BackendBody {
 
 /// Longer lines are passed on in parts.
 const LINE_BYTES_MAX: usize = 16 << 20;
-/// The same if the lines of all streams together are larger than this. Clients that do not read could otherwise take all memory.
+/// Lines are also passed on in parts while all streams together buffer more bytes than this. Clients that do not read could
+/// otherwise take all memory.
 const LINES_BYTES_MAX: usize = 128 << 20;
 static LINES_BYTES: AtomicUsize = AtomicUsize::new(0);
 

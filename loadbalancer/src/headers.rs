@@ -44,7 +44,7 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     let found: Vec<HeaderName> = headers.keys().filter(is_hop_by_hop).cloned().collect();
     for name in found {
         if name == TRANSFER_ENCODING {
-            // It overrides the length (RFC 9112, 6.3).
+            // `Transfer-Encoding` overrides `Content-Length` (RFC 9112, 6.3).
             headers.remove(CONTENT_LENGTH);
         }
         if name == CONNECTION {

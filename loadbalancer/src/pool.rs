@@ -43,7 +43,7 @@ pub(crate) enum NoBackend {
 pub(crate) struct Totals {
     /// Requests from clients.
     pub requests: AtomicU64,
-    /// Those that were answered from the cache.
+    /// Requests that were answered from the cache.
     pub cached: AtomicU64,
     /// Requests that no backend accepted.
     pub undelivered: AtomicU64,
@@ -77,7 +77,7 @@ impl Totals {
 /// A pool of backends.
 #[derive(Debug)]
 pub(crate) struct Pool {
-    /// Tells it apart from all other pools of this process.
+    /// Unique among the pools of this process.
     pub id: u64,
     /// Nodes or web apps.
     pub kind: Kind,
@@ -151,12 +151,12 @@ impl Pool {
             backends.len() <= BACKENDS_MAX,
             "discovery limits the number of backends"
         );
-        // Without the free places of the others: a single client may have half of them, and they could be all that are left.
+        // Exclude the free capacity of unusable backends: a single client may use half of the total, which could be all that is usable.
         let places = |backend: &Arc<Backend>| {
             if backend.is_usable() {
                 backend.in_flight_max
             } else {
-                // These requests, such as watches, still count.
+                // Requests in flight to an unusable backend, such as watches, still count.
                 backend.in_flight()
             }
         };

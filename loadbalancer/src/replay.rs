@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 /// space for framing.
 pub(crate) const REPLAY_BYTES_MAX: usize = 2 << 20;
 
-/// The same for all requests together. Beyond this limit, requests are not retried.
+/// The most bytes that are kept for all requests together. Beyond this limit, requests are not retried.
 const KEPT_BYTES_MAX: usize = 128 << 20;
 static KEPT_BYTES: AtomicUsize = AtomicUsize::new(0);
 /// Smaller parts are copied, except for the first: each belongs to a buffer of at least this size, which would stay in memory.

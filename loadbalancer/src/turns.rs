@@ -1,8 +1,8 @@
-//! Decides whose turn it is.
+//! Round-robin counters, which decide the backend that a request tries first.
 //!
 //! Clients repeat sequences of requests: a form and the page that it redirects to, a page and its pictures, a write and a read. In a single
 //! rotation, a sequence whose length is a multiple of the number of backends sends each of its steps to the same backend every time. So
-//! requests take turns only with their like:
+//! only similar requests share a rotation:
 //!
 //! - Writes, and the pages that browsers navigate to, have a rotation for each method and path.
 //! - A new path begins with the next turn of its pattern, in which segments with digits count as IDs: `/orders/7/pay` follows

@@ -159,7 +159,7 @@ impl Page {
     }
 }
 
-/// The same value in memory of its own. The original is part of a buffer of 8 KiB or more, which would stay in memory.
+/// Copies a header value into a separate allocation. The original is part of a buffer of 8 KiB or more, which would stay in memory.
 fn copied(value: &HeaderValue) -> HeaderValue {
     HeaderValue::from_bytes(value.as_bytes()).unwrap_or_else(|_| value.clone())
 }

@@ -44,7 +44,7 @@ impl Address<'_> {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Key(Address<'static>);
 
-// So a request is looked up without copying its address.
+// Allows a request to be looked up without copying its address.
 impl Equivalent<Key> for Address<'_> {
     fn equivalent(&self, key: &Key) -> bool {
         *self == key.0

@@ -99,7 +99,7 @@ struct Found {
     announcement: Option<Announcement>,
 }
 
-/// A key and what it says.
+/// The key of an announcement, and the instance that it describes.
 type Announcement = (Bytes, Arc<Instance>);
 
 impl Found {
@@ -137,7 +137,7 @@ pub(crate) struct Discovery {
     pool: Arc<Pool>,
     names: Names,
     changed: Arc<Notify>,
-    /// Announcements that the last look has rejected.
+    /// Announcements that the last refresh has rejected.
     rejected: Vec<Rejection>,
     /// Seeds that cannot be backends. The reason has been logged.
     refused: BTreeSet<Seed>,
@@ -175,15 +175,15 @@ impl Discovery {
         let changed = Arc::clone(&self.changed);
         let mut instances = self.config.instances.clone();
         loop {
-            let look = tokio::select! {
+            let needs_refresh = tokio::select! {
                 () = stop.cancelled() => return,
                 _ = ticks.tick() => true,
                 // Fails without a service, because the sender has been dropped.
                 Ok(()) = instances.changed() => true,
                 () = changed.notified() => false,
             };
-            if look {
-                tokio::select! { () = stop.cancelled() => return, () = self.look() => {} }
+            if needs_refresh {
+                tokio::select! { () = stop.cancelled() => return, () = self.refresh() => {} }
             }
             self.choose_cluster();
             self.name_nodes();
@@ -204,7 +204,7 @@ impl Discovery {
     }
 
     /// Resolves the names and fetches the member list once.
-    async fn look(&mut self) {
+    async fn refresh(&mut self) {
         let announced = self.config.instances.borrow().clone();
         let hosts: BTreeSet<Seed> = announced.values().filter_map(|it| it.seed.clone()).collect();
         let listed: BTreeSet<Seed> = self.config.seeds.iter().chain(&hosts).cloned().collect();
@@ -365,10 +365,10 @@ impl Discovery {
                 tracing::info!(backend = %addr, in_flight = entry.backend.in_flight(), "backend no longer listed");
             }
         }
-        let patience = self.config.drain_timeout;
+        let drain_timeout = self.config.drain_timeout;
         self.entries.retain(|_, entry| {
             let waited = entry.unlisted_since.map(|since| now.duration_since(since));
-            waited.is_none_or(|waited| entry.backend.in_flight() > 0 && waited < patience)
+            waited.is_none_or(|waited| entry.backend.in_flight() > 0 && waited < drain_timeout)
         });
         let mut ignored = 0;
         for (addr, found) in wanted {
@@ -513,7 +513,7 @@ impl Discovery {
     }
 }
 
-/// Whether a seed currently resolves to it.
+/// Whether a seed currently resolves to the entry's address.
 fn is_seed(entry: &Entry) -> bool {
     entry.origin == Origin::Seed && entry.unlisted_since.is_none()
 }

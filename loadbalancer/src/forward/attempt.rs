@@ -107,7 +107,7 @@ impl<'a> Attempt<'a> {
             }
         };
         match response.status() {
-            // These are failures of the backend itself; 503 and 504 describe the cluster behind it.
+            // 500 and 502 are failures of the backend itself; 503 and 504 describe the cluster behind it.
             status @ (StatusCode::INTERNAL_SERVER_ERROR | StatusCode::BAD_GATEWAY) => {
                 backend.failed(FailureKind::Status, &status);
             }

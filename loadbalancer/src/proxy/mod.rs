@@ -11,7 +11,7 @@ use http::{HeaderName, HeaderValue, Method, Request, Response};
 use http_body::Body as _;
 use hyper::body::Incoming;
 
-use crate::access_log::{AccessLog, Begun, Logged};
+use crate::access_log::{AccessLog, Logged, PendingLine};
 use crate::answer::{Style, Trouble, answer, answer_event_source};
 use crate::backend::Kind;
 use crate::body::ProxyBody;
@@ -106,7 +106,7 @@ impl Proxy {
         let visitor = client.as_ref().unwrap_or(peer);
         let traced = Traced::start(&mut request, visitor);
         let begun = self.log.clone();
-        let begun = begun.map(|log| Box::new(Begun::new(log, &request, visitor.ip, traced.id())));
+        let begun = begun.map(|log| Box::new(PendingLine::new(log, &request, visitor.ip, traced.id())));
         // An announced address can lead back to this balancer, possibly through another one.
         let is_loop = request.headers().get_all(LOOP).iter().any(|id| *id == self.id);
         request.headers_mut().append(LOOP, self.id.clone());

@@ -1,4 +1,4 @@
-//! Who claims which path, and who gets it.
+//! Decides which service owns a path that several claim.
 //!
 //! A path belongs to the service for which it is reserved. A reservation also covers the paths below it, except those
 //! reserved for another service: otherwise any service could claim a longer path and receive what is sent to a page

@@ -1,4 +1,4 @@
-//! Finds what answers a request. The longest path that covers it wins.
+//! The routing table. The longest matching path prefix wins.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

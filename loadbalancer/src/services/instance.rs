@@ -1,4 +1,4 @@
-//! What a key below `services/` says.
+//! Parses the announcement in a key below `services/`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

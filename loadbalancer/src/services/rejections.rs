@@ -1,4 +1,4 @@
-//! What is wrong with the announcements at the moment, for the log and the stats page.
+//! Tracks the announcements that are currently rejected, for the log and the stats page.
 //!
 //! Whoever rejects something holds a [`Rejection`] for as long as that applies. The log gets one warning for each cause,
 //! however many keys, paths and changes it concerns.

@@ -58,7 +58,7 @@ pub struct PoolSnapshot {
     pub clients: Option<ClientsSnapshot>,
     /// Requests from clients.
     pub requests: u64,
-    /// Those that were answered from the cache.
+    /// Requests that were answered from the cache.
     pub cached: u64,
     /// Retries on another backend.
     pub retries: u64,

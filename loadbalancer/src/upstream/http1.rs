@@ -14,7 +14,7 @@ use kv_tls::Alpn;
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::patient::PatientStream;
+use super::early_response::EarlyResponseStream;
 use super::{ConnectError, Dial, Failure, IDLE_MAX, Limits, RACE_MAX, Reuse};
 use crate::headers::{KEEP_ALIVE, tokens};
 use crate::replay::{Replay, ReplayBody};
@@ -136,7 +136,7 @@ impl Http1Pool {
 
     async fn connect(&self) -> Result<Connection, ConnectError> {
         let write_failed = Arc::default();
-        let stream = PatientStream {
+        let stream = EarlyResponseStream {
             stream: self
                 .dial
                 .connect(Alpn::Http1, self.limits.connect_timeout)

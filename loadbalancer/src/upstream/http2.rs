@@ -83,7 +83,7 @@ struct Open {
     state: Arc<State>,
     requests_left: usize,
     opened: Instant,
-    /// When it got its last request.
+    /// When the connection got its last request.
     used: Instant,
 }
 
@@ -101,7 +101,7 @@ struct State {
 pub(crate) struct Http2Connection {
     pub(super) send: SendRequest<Bytes>,
     pub(super) count: StreamCount,
-    /// When it was taken, if it was idle until then.
+    /// When the connection was taken, if it was idle until then.
     woken: Option<Instant>,
 }
 
@@ -116,7 +116,7 @@ impl Drop for StreamCount {
 }
 
 impl Http2Connection {
-    /// Whether the backend may have closed it for being idle.
+    /// Whether the backend may have closed the connection for being idle.
     pub(super) fn may_be_stale(&self) -> bool {
         self.woken.is_some_and(|woken| woken.elapsed() < RACE_MAX)
     }
@@ -127,11 +127,11 @@ impl Open {
         self.state.streams.load(Relaxed)
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.streams() < STREAMS_MAX.min(self.send.current_max_send_streams())
     }
 
-    /// False if it has ended, if the backend has sent GOAWAY, or if it has used up its requests or its 2^30 stream IDs.
+    /// False if the connection has ended, if the backend has sent GOAWAY, or if it has used up its requests or its 2^30 stream IDs.
     fn accepts_requests(&mut self) -> bool {
         let ready = self.send.poll_ready(&mut Context::from_waker(Waker::noop()));
         self.requests_left > 0 && !matches!(ready, Poll::Ready(Err(_)))
@@ -213,7 +213,7 @@ impl Http2Pool {
         let mut open = self.open.lock();
         let newest = open
             .last_mut()
-            .filter(|newest| newest.opened > time && newest.has_room())?;
+            .filter(|newest| newest.opened > time && newest.has_capacity())?;
         newest.accepts_requests().then(|| newest.take(false))
     }
 
@@ -229,7 +229,7 @@ impl Http2Pool {
         loop {
             let at = (0..open.len()).min_by_key(|at| open[*at].streams())?;
             if open[at].accepts_requests() {
-                let suits = open[at].streams() == 0 || (open.len() >= wanted && open[at].has_room());
+                let suits = open[at].streams() == 0 || (open.len() >= wanted && open[at].has_capacity());
                 return suits.then(|| open[at].take(may_close_idle));
             }
             open.remove(at);

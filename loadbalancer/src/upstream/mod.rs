@@ -9,9 +9,9 @@
 //! are ours, because hyper-util's cannot choose a connection by whether a request may be repeated.
 
 mod connect;
+mod early_response;
 mod http1;
 mod http2;
-mod patient;
 mod stream;
 mod tunnel;
 
@@ -34,9 +34,9 @@ const RACE_MAX: Duration = Duration::from_secs(5);
 pub(crate) enum Reuse {
     /// The request can be repeated if the backend is just closing the connection.
     Any,
-    /// It cannot, so that must be unlikely.
+    /// The request cannot be repeated, so it needs a recently used connection, which the backend is unlikely to be closing.
     Recent,
-    /// It has already met a closing connection.
+    /// The request has already met a closing connection.
     Never,
 }
 
@@ -76,7 +76,7 @@ pub(crate) enum Failure {
     /// The connection ended before the request was sent, or the backend refused the request (REFUSED_STREAM): certainly not executed.
     #[error("not executed: {0}")]
     NotExecuted(String),
-    /// The same, because the backend is closing a connection that has served before. A new one may work.
+    /// Certainly not executed, because the backend is closing a connection that has served before. A new one may work.
     #[error("not executed, because the connection is closing: {0}")]
     Closing(String),
     /// The request was not sent, because its head would endanger the connection.

@@ -1,6 +1,6 @@
 //! The client of a request, and what backends are told about it.
 //!
-//! That is the other end of the connection, unless this is a trusted proxy. What others say about the way of a request is replaced.
+//! The client is the connection's remote address, unless that is a trusted proxy. Forwarding headers from anyone else are replaced.
 
 mod claims;
 mod trusted;

@@ -1,4 +1,4 @@
-//! The addresses of proxies whose `X-Forwarded-*` headers are believed.
+//! The addresses of proxies whose `X-Forwarded-*` headers are trusted.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::str::FromStr;

@@ -255,7 +255,7 @@ async fn endless_responses_are_streamed() {
     let mut response = send.send_request(get("/events")).await.unwrap();
     for event in ["data: a\n\n", ": still here\n\n", "data: b\n\n"] {
         say.send(event).await.unwrap();
-        let frame = tokio::time::timeout(PATIENCE, response.frame())
+        let frame = tokio::time::timeout(TIMEOUT, response.frame())
             .await
             .unwrap()
             .unwrap()
@@ -294,7 +294,7 @@ async fn a_watch_ends_when_its_node_freezes_and_its_browser_is_invited_back() {
     tokio::spawn(connection);
     let mut events = send.send_request(watch()).await.unwrap();
     node.ready.store(SILENT, std::sync::atomic::Ordering::SeqCst);
-    let end = tokio::time::timeout(PATIENCE, events.frame()).await;
+    let end = tokio::time::timeout(TIMEOUT, events.frame()).await;
     assert!(end.expect("the watch ends").unwrap().is_err());
 
     node.kill();

@@ -130,7 +130,7 @@ async fn a_stream_is_not_held_back_and_not_kept_after_a_write() {
     let mut body = reader.send(slow).await.unwrap().into_body();
     let mut page = pages.next().await.unwrap();
     page.send(Ok(Frame::data(Bytes::from("old")))).await.unwrap();
-    let first = tokio::time::timeout(PATIENCE, body.frame()).await.unwrap();
+    let first = tokio::time::timeout(TIMEOUT, body.frame()).await.unwrap();
     assert_eq!(first.unwrap().unwrap().into_data().unwrap(), "old");
 
     let (written, _) = rig.http1(Kind::Web, with_method(Method::PUT, "/page")).await;

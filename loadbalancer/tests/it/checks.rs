@@ -131,12 +131,12 @@ async fn if_all_are_down_failing_requests_steer_others_away_until_it_has_recover
         for _ in 0..30 {
             rig.http1(Kind::Web, post()).await;
         }
-        if pause > PATIENCE {
+        if pause > TIMEOUT {
             assert_eq!((broken.count(), working.count()), (5, 25));
         } else {
             is_broken.store(false, SeqCst);
             let recovery = async { while rig.http1(Kind::Web, post()).await.1 != "recovered" {} };
-            tokio::time::timeout(PATIENCE, recovery).await.unwrap();
+            tokio::time::timeout(TIMEOUT, recovery).await.unwrap();
         }
     }
 }

@@ -27,7 +27,7 @@ impl Wire {
     pub(crate) async fn until(&mut self, end: &str) -> String {
         let mut text = String::new();
         while end.is_empty() || !text.ends_with(end) {
-            match timeout(PATIENCE, self.0.read_u8()).await.expect(&text) {
+            match timeout(TIMEOUT, self.0.read_u8()).await.expect(&text) {
                 Ok(b'\r') => {}
                 Ok(b'\n') => text.push('|'),
                 Ok(byte) => text.push(byte.into()),
@@ -84,7 +84,7 @@ impl Stage {
     }
 
     pub(crate) async fn accept(&mut self) -> Wire {
-        let backend = timeout(PATIENCE, self.accepted.recv())
+        let backend = timeout(TIMEOUT, self.accepted.recv())
             .await
             .expect("a new connection");
         Wire(backend.unwrap())
@@ -200,7 +200,7 @@ async fn a_client_may_send_all_of_a_large_request_before_it_reads() {
     let sent = vec![1; BYTES];
     let mut received = vec![0; BYTES];
     let upload = async { tokio::try_join!(client.0.write_all(&sent), from_client.read_exact(&mut received)) };
-    timeout(PATIENCE, upload).await.unwrap().unwrap();
+    timeout(TIMEOUT, upload).await.unwrap().unwrap();
 }
 
 #[tokio::test]

@@ -17,7 +17,7 @@ async fn member(id: u64, members: &Members) -> TestBackend {
     member_of(0, id, members).await
 }
 
-/// The same, in the cluster with this id.
+/// Like `member`, in the cluster with this id.
 async fn member_of(cluster_id: u64, id: u64, members: &Members) -> TestBackend {
     let members = Arc::clone(members);
     TestBackend::start(move |request: http::Request<hyper::body::Incoming>| {

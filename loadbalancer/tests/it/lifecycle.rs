@@ -70,7 +70,7 @@ async fn requests_that_do_not_finish_in_time_are_aborted() {
         StreamBody::new(receive).boxed_unsync(),
     );
     let mut body = rig.http2().await.send(request).await.unwrap().into_body();
-    let finished = tokio::time::timeout(PATIENCE, rig.balancer.shutdown())
+    let finished = tokio::time::timeout(TIMEOUT, rig.balancer.shutdown())
         .await
         .unwrap();
     assert!(!finished);
@@ -88,7 +88,7 @@ async fn idle_connections_do_not_delay_shutdown() {
         .unwrap();
     let _silent_web = tokio::net::TcpStream::connect(rig.addr(Kind::Web)).await.unwrap();
     assert!(
-        tokio::time::timeout(PATIENCE, rig.balancer.shutdown())
+        tokio::time::timeout(TIMEOUT, rig.balancer.shutdown())
             .await
             .unwrap()
     );

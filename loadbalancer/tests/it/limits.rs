@@ -15,7 +15,7 @@ use crate::support::*;
 /// Reads until the other side closes the connection.
 async fn all(stream: &mut TcpStream) -> String {
     let mut bytes = Vec::new();
-    let _ = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut bytes))
+    let _ = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut bytes))
         .await
         .expect("closed in time");
     String::from_utf8_lossy(&bytes).into_owned()

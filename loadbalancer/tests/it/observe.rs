@@ -102,7 +102,7 @@ async fn lines(file: &Path, count: usize) -> Vec<serde_json::Value> {
             tokio::time::sleep(std::time::Duration::from_millis(2)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, written).await.unwrap()
+    tokio::time::timeout(TIMEOUT, written).await.unwrap()
 }
 
 #[tokio::test]

@@ -27,7 +27,7 @@ pub(crate) type Body = UnsyncBoxBody<Bytes, Infallible>;
 type Handler = Arc<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
 /// Timeout for everything that a test waits for.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).boxed_unsync()
@@ -230,7 +230,7 @@ pub(crate) fn config() -> Config {
         stats: any,
         redirect: None,
         discovery_interval: Duration::from_millis(20),
-        drain_timeout: PATIENCE,
+        drain_timeout: TIMEOUT,
         check: CheckTiming {
             interval: Duration::from_millis(20),
             timeout: Duration::from_secs(5),
@@ -242,7 +242,7 @@ pub(crate) fn config() -> Config {
         limits: Limits::default(),
         listener: ListenerLimits {
             connections_max: 100,
-            first_timeout: PATIENCE,
+            first_timeout: TIMEOUT,
         },
         route_in_flight_max: 100,
         access_log: None,
@@ -307,7 +307,7 @@ impl Rig {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
-        if tokio::time::timeout(PATIENCE, waiting).await.is_err() {
+        if tokio::time::timeout(TIMEOUT, waiting).await.is_err() {
             panic!("timed out waiting for: {what}: {:#?}", self.pool(kind));
         }
     }
@@ -348,7 +348,7 @@ pub(crate) async fn http1(addr: SocketAddr, request: Request<Body>) -> (Response
         .await
         .unwrap();
     tokio::spawn(connection);
-    let response = tokio::time::timeout(PATIENCE, send.send_request(request))
+    let response = tokio::time::timeout(TIMEOUT, send.send_request(request))
         .await
         .unwrap()
         .unwrap();
@@ -405,7 +405,7 @@ impl Http2 {
     }
 
     pub(crate) async fn send(&self, request: Request<Body>) -> hyper::Result<Response<Incoming>> {
-        tokio::time::timeout(PATIENCE, self.0.clone().send_request(request))
+        tokio::time::timeout(TIMEOUT, self.0.clone().send_request(request))
             .await
             .unwrap()
     }
@@ -414,7 +414,7 @@ impl Http2 {
         let response = self.send(grpc(path, full(body))).await.unwrap();
         assert_eq!(response.status(), 200);
         let (parts, body) = response.into_parts();
-        let collected = tokio::time::timeout(PATIENCE, body.collect())
+        let collected = tokio::time::timeout(TIMEOUT, body.collect())
             .await
             .unwrap()
             .unwrap();

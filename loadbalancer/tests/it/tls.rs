@@ -11,7 +11,7 @@ use loadbalancer::{Kind, Seed};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::support::{PATIENCE, Rig, TestBackend, config, full, get};
+use crate::support::{Rig, TIMEOUT, TestBackend, config, full, get};
 
 const FLAGS: Flags = Flags {
     cert: "--cert",
@@ -203,7 +203,7 @@ async fn a_websocket_passes_with_tls_on_both_sides() {
         Ok(())
     };
     let echo = async { tokio::try_join!(sending, receiving) };
-    tokio::time::timeout(PATIENCE, echo).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, echo).await.unwrap().unwrap();
     assert!(received.starts_with(b"HTTP/1.1 101 "));
 }
 

@@ -88,7 +88,7 @@ async fn traces_are_exported() {
     let (_, passed_on) = rig.http1(Kind::Web, request).await;
 
     let span = loop {
-        let document = timeout(PATIENCE, received.recv()).await.unwrap().unwrap();
+        let document = timeout(TIMEOUT, received.recv()).await.unwrap().unwrap();
         let spans = document["resourceSpans"][0]["scopeSpans"][0]["spans"].as_array();
         if let Some(span) = spans.unwrap().iter().find(|span| span["traceId"] == trace) {
             break span.clone();

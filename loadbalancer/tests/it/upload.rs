@@ -56,7 +56,7 @@ async fn upload(addr: SocketAddr) -> String {
             answer.extend_from_slice(&buf[..n]);
         }
     };
-    tokio::time::timeout(PATIENCE, reading).await.unwrap();
+    tokio::time::timeout(TIMEOUT, reading).await.unwrap();
     sending.abort();
     String::from_utf8(answer).unwrap()
 }
@@ -133,7 +133,7 @@ async fn an_upload_that_outlasts_its_response_stays_in_flight_and_arrives() {
     assert_eq!(rig.backend(Kind::Web, app.addr).unwrap().in_flight, 1);
 
     let mut next = async || {
-        tokio::time::timeout(PATIENCE, parts.recv())
+        tokio::time::timeout(TIMEOUT, parts.recv())
             .await
             .unwrap()
             .unwrap()

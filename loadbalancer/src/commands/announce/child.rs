@@ -1,4 +1,4 @@
-//! The process of the command, and those that it starts.
+//! Manages the announced server's process and its descendants.
 //!
 //! Two things cannot be done between `fork` and `exec` without unsafe code, so this program runs itself as a helper for each:
 //!
@@ -105,7 +105,7 @@ impl Child {
     /// Ends the command, if it still runs, and the processes that it has started.
     pub(super) async fn end(mut self) {
         let ending = tokio::task::spawn_blocking(move || end_group(self.pid, || self.reap()));
-        // It cannot be cancelled, and a panic ends the process.
+        // The blocking task cannot be cancelled, and a panic ends the process.
         let _ = ending.await;
     }
 }

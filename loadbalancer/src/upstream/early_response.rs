@@ -14,7 +14,7 @@ use kv_tls::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 #[derive(Debug)]
-pub(super) struct PatientStream {
+pub(super) struct EarlyResponseStream {
     pub stream: Stream,
     /// Shared with the sender of the requests.
     pub write_failed: Arc<AtomicBool>,
@@ -22,7 +22,7 @@ pub(super) struct PatientStream {
     pub _counted: Arc<()>,
 }
 
-impl PatientStream {
+impl EarlyResponseStream {
     fn write<T>(
         &mut self,
         write: impl FnOnce(Pin<&mut Stream>) -> Poll<io::Result<T>>,
@@ -37,13 +37,13 @@ impl PatientStream {
     }
 }
 
-impl AsyncRead for PatientStream {
+impl AsyncRead for EarlyResponseStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.get_mut().stream).poll_read(cx, buf)
     }
 }
 
-impl AsyncWrite for PatientStream {
+impl AsyncWrite for EarlyResponseStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         self.get_mut().write(|stream| stream.poll_write(cx, buf))
     }
@@ -70,7 +70,7 @@ impl AsyncWrite for PatientStream {
     }
 }
 
-impl Drop for PatientStream {
+impl Drop for EarlyResponseStream {
     fn drop(&mut self) {
         // Servers log an error if TLS ends without close_notify.
         if matches!(self.stream, Stream::Tls(_)) {
