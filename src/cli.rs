@@ -240,7 +240,7 @@ fn parse_own(arguments: &[OsString], warnings: &mut Vec<String>) -> OwnCommand {
     }) {
         Ok(matches) => matches,
         Err(error) => {
-            // They may explain why a flag is missing.
+            // The warnings may explain why a flag is missing.
             warnings.iter().for_each(|warning| errln!("{warning}"));
             usage::exit(&command(), &error)
         }

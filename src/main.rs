@@ -89,7 +89,7 @@ async fn run(command: OwnCommand, warnings: Vec<String>) -> anyhow::Result<ExitC
     // Caught first, so that no signal is lost. The others can prompt for a confirmation or a password, and there Ctrl-C has to end them.
     let caught = match command {
         OwnCommand::Recover(_) | OwnCommand::Announce(_) | OwnCommand::Services(_) => None,
-        // It does not yield, and can be ended anywhere.
+        // Salvage never yields, and is safe to interrupt at any point.
         OwnCommand::Salvage(_) => None,
         _ => Some(lifeline::shutdown()?),
     };

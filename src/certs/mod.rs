@@ -179,7 +179,7 @@ impl Certs {
             }
         }
         let mut staged = Staged::default();
-        // It is also a client certificate, because etcd's servers connect to themselves.
+        // The server certificate is also a client certificate, because etcd's servers connect to themselves.
         let end = clients.issue(&mut staged, "server", None, &all)?;
         peers.issue(&mut staged, "peer", None, &all)?;
         // Without a name, so that a server that presents it on behalf of its clients is not taken for a user.
@@ -422,11 +422,11 @@ fn address(bytes: &[u8]) -> anyhow::Result<IpAddr> {
 
 fn inspect<T>(
     path: &Path,
-    look: impl FnOnce(&X509Certificate<'_>) -> anyhow::Result<T>,
+    extract: impl FnOnce(&X509Certificate<'_>) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     let der = first_certificate(path)?;
     let parsed = X509Certificate::from_der(&der);
-    look(
+    extract(
         &parsed
             .with_context(|| format!("{} is not a certificate", path.display()))?
             .1,

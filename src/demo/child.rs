@@ -30,32 +30,32 @@ const HEALTHY_AFTER: Duration = Duration::from_secs(30);
 
 /// An event of a child.
 #[derive(Debug)]
-pub(crate) enum What {
+pub(crate) enum EventKind {
     /// The process was started.
     Started {
         /// Its process id.
         pid: u32,
     },
-    /// It is ready for the first time since it was started.
+    /// The child is ready for the first time since it was started.
     Ready {
         /// Time since it was started.
         after: Duration,
     },
-    /// It ended unexpectedly.
+    /// The child ended unexpectedly.
     Died {
         /// How.
         death: Death,
         /// Pause before it is restarted.
         again_in: Duration,
     },
-    /// It could not be started.
+    /// The child could not be started.
     NotStarted {
         /// Why.
         error: anyhow::Error,
         /// Pause until the next attempt.
         again_in: Duration,
     },
-    /// It was killed, because it did not stop when asked.
+    /// The child was killed, because it did not stop when asked.
     Killed,
     /// Somebody did something to it in the console.
     Ordered(Order),
@@ -91,7 +91,7 @@ pub(crate) struct Event {
     /// Index of the child in the demo's plan.
     pub(crate) child: usize,
     /// The event.
-    pub(crate) what: What,
+    pub(crate) what: EventKind,
 }
 
 /// How urgently a child has to stop.
@@ -182,7 +182,7 @@ impl Supervisor {
 
     /// Watches a running child. Returns `None` once it was stopped on request.
     async fn watch(&mut self, mut running: Running, log_from: u64, started: Instant) -> Option<End> {
-        self.report(What::Started { pid: running.id() }).await;
+        self.report(EventKind::Started { pid: running.id() }).await;
         let mut was_ready = false;
         let mut is_killed = false;
         loop {
@@ -196,7 +196,7 @@ impl Supervisor {
                     };
                     // Fails only if the process has already ended.
                     is_killed |= running.signal(signal).is_ok() && order == Order::Kill;
-                    self.report(What::Ordered(order)).await;
+                    self.report(EventKind::Ordered(order)).await;
                 }
                 status = running.wait() => {
                     running.kill_rest();
@@ -213,7 +213,7 @@ impl Supervisor {
                 () = stopping(&mut self.stop, Stop::Politely) => break,
                 () = responds(self.spec.ready_url.as_deref(), self.tls.as_ref(), |status| status.is_success()), if !was_ready => {
                     was_ready = true;
-                    self.report(What::Ready { after: started.elapsed() }).await;
+                    self.report(EventKind::Ready { after: started.elapsed() }).await;
                 }
             }
         }
@@ -227,7 +227,7 @@ impl Supervisor {
             tokio::select! {
                 order = self.orders.recv() => match order {
                     Some(Order::Start) => {
-                        self.report(What::Ordered(Order::Start)).await;
+                        self.report(EventKind::Ordered(Order::Start)).await;
                         return true;
                     }
                     Some(_) => {}
@@ -249,12 +249,12 @@ impl Supervisor {
             () = too_long => {}
             () = stopping(&mut self.stop, Stop::Now) => {}
         }
-        self.report(What::Killed).await;
+        self.report(EventKind::Killed).await;
         // Fails only if the process has already ended.
         let _ = running.kill().await;
     }
 
-    async fn report(&self, what: What) {
+    async fn report(&self, what: EventKind) {
         // The receiver is gone once the demo is ending.
         let _ = self
             .events
@@ -274,11 +274,11 @@ enum End {
 }
 
 impl End {
-    fn into_event(self, again_in: Duration) -> What {
+    fn into_event(self, again_in: Duration) -> EventKind {
         match self {
-            End::Died(death) => What::Died { death, again_in },
-            End::NotStarted(error) => What::NotStarted { error, again_in },
-            End::Ordered => What::Ordered(Order::Kill),
+            End::Died(death) => EventKind::Died { death, again_in },
+            End::NotStarted(error) => EventKind::NotStarted { error, again_in },
+            End::Ordered => EventKind::Ordered(Order::Kill),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The time in the store, for the lesson about reads: a node that is cut off only knows an old one.
+//! Keeps the current time in the store, for the console's lesson about reads: a partitioned node returns a stale time.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

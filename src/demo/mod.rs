@@ -32,7 +32,7 @@ use tokio::time::timeout_at;
 
 use crate::certs::Certs;
 
-use child::{Event, Order, Stop, Supervisor, What};
+use child::{Event, EventKind, Order, Stop, Supervisor};
 use control::Control;
 use data::{DataDir, Shape};
 use plan::{BASE_PORT_MAX, BASE_PORT_MIN, ChildSpec, Extra, NODES_ADDED_UP_TO, NODES_MAX, Ports, Role};
@@ -135,7 +135,7 @@ pub(crate) async fn run(
         data,
         certs.transpose()?,
         &args.login,
-        Also {
+        Additions {
             extras: args.extras,
             web_files: args.web_files,
             control,
@@ -226,7 +226,7 @@ struct Demo {
 }
 
 /// What the demo does besides running Quorate.
-struct Also {
+struct Additions {
     extras: Vec<Extra>,
     web_files: Vec<String>,
     control: Option<Control>,
@@ -304,21 +304,24 @@ impl Demo {
         data: Arc<DataDir>,
         certs: Option<Certs>,
         login_args: &LoginArgs,
-        also: Also,
+        additions: Additions,
     ) -> anyhow::Result<Demo> {
         let login = login_args.credentials()?;
         let binary = std::env::current_exe().context("cannot find the path of this binary")?;
         let mut plan = plan::children(&ports, data.path(), certs.as_ref());
         for balancer in plan.iter_mut().filter(|child| child.role == Role::Balancer) {
-            let files = also.web_files.iter().map(|files| format!("--web-files={files}"));
+            let files = additions
+                .web_files
+                .iter()
+                .map(|files| format!("--web-files={files}"));
             balancer.args.extend(files);
         }
-        plan.extend(also.extras.into_iter().map(Extra::child));
+        plan.extend(additions.extras.into_iter().map(Extra::child));
         let tls = certs
             .as_ref()
             .map(|certs| certs.administrator().load())
             .transpose()?;
-        if also.control.is_some() {
+        if additions.control.is_some() {
             for node in plan.iter_mut().filter(|child| child.role == Role::Node) {
                 node.args.push("--demo".to_owned());
             }
@@ -335,27 +338,27 @@ impl Demo {
         for (index, spec) in plan.iter().enumerate() {
             let (supervised, orders) = starter.start(index, spec);
             supervisors.push(supervised);
-            if let (Some(control), Some(ports)) = (&also.control, ports.nodes.get(index)) {
+            if let (Some(control), Some(ports)) = (&additions.control, ports.nodes.get(index)) {
                 control.know(&spec.name, *ports, orders);
             }
         }
         let children = plan.into_iter().map(ChildState::new).collect();
         Ok(Demo {
             ports,
-            base_port: also.base_port,
+            base_port: additions.base_port,
             certs,
             data,
             children,
             starter,
             events,
-            control: also.control,
-            wanted: also.wanted,
+            control: additions.control,
+            wanted: additions.wanted,
             supervisors,
             started: Instant::now(),
             announced: false,
             login_hints: login_hints(login_args),
-            note: also.note,
-            awaited: also.awaited,
+            note: additions.note,
+            awaited: additions.awaited,
         })
     }
 
@@ -441,19 +444,19 @@ impl Demo {
         let announced = self.announced;
         let child = &mut self.children[child];
         // The demo cannot tell when a user's command is ready.
-        if child.spec.role != Role::Extra || !matches!(what, What::Ready { .. }) {
+        if child.spec.role != Role::Extra || !matches!(what, EventKind::Ready { .. }) {
             report::event(&child.spec.name, child.pid, &what, announced);
         }
         let failed = match what {
-            What::Started { pid } => {
+            EventKind::Started { pid } => {
                 child.pid = Some(pid);
                 false
             }
-            What::Ready { .. } => {
+            EventKind::Ready { .. } => {
                 child.ready = true;
                 false
             }
-            What::Died { death, .. } => {
+            EventKind::Died { death, .. } => {
                 (child.pid, child.ready) = (None, announced && child.ready);
                 // If the process was killed by a signal, its log does not explain why.
                 if death.status.code().is_some() {
@@ -461,12 +464,12 @@ impl Demo {
                 }
                 !death.was_ready
             }
-            What::NotStarted { .. } => true,
-            What::Ordered(order) => {
+            EventKind::NotStarted { .. } => true,
+            EventKind::Ordered(order) => {
                 child.ready = order != Order::Kill;
                 false
             }
-            What::Killed => false,
+            EventKind::Killed => false,
         };
         if failed && !child.ready && child.spec.role != Role::Extra {
             child.failed_starts += 1;
@@ -529,7 +532,7 @@ impl Demo {
         let mut again = std::pin::pin!(second_interrupt());
         let printer = tokio::spawn(async move {
             while let Some(Event { child, what }) = events.recv().await {
-                if matches!(what, What::Killed) {
+                if matches!(what, EventKind::Killed) {
                     report::event(&children[child].spec.name, children[child].pid, &what, true);
                 }
             }

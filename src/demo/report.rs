@@ -9,7 +9,7 @@ use kv_process::{errln, outln};
 
 use crate::http_get::get;
 
-use super::child::{Order, What};
+use super::child::{EventKind, Order};
 use super::control::Control;
 use super::data::DataDir;
 use super::plan::{Ports, Role, archive_url, store_url};
@@ -35,35 +35,35 @@ pub(crate) fn starting(children: &[ChildState], data: &DataDir) {
 }
 
 /// Prints an event of a child. Once the demo is ready, only the progress of children that start later is printed.
-pub(crate) fn event(name: &str, pid: Option<u32>, what: &What, announced: bool) {
+pub(crate) fn event(name: &str, pid: Option<u32>, what: &EventKind, announced: bool) {
     let process = pid.map_or_else(String::new, |pid| format!(" (process {pid})"));
     match what {
-        What::Started { pid } if announced => outln!("{name} started as process {pid}."),
-        What::Started { .. } => {}
-        What::Ready { after } if announced => {
+        EventKind::Started { pid } if announced => outln!("{name} started as process {pid}."),
+        EventKind::Started { .. } => {}
+        EventKind::Ready { after } if announced => {
             outln!("{name}{process} is ready after {}.", seconds(*after))
         }
-        What::Ready { after } => outln!("  {name:<10} ready after {}", seconds(*after)),
-        What::Died { death, again_in } => {
+        EventKind::Ready { after } => outln!("  {name:<10} ready after {}", seconds(*after)),
+        EventKind::Died { death, again_in } => {
             outln!(
                 "{name}{process} died: {}; restarting it in {}.",
                 death.status,
                 seconds(*again_in)
             );
         }
-        What::NotStarted { error, again_in } => {
+        EventKind::NotStarted { error, again_in } => {
             outln!(
                 "{name} could not be started: {error:#}; trying again in {}.",
                 seconds(*again_in)
             );
         }
-        What::Ordered(Order::Kill) => {
+        EventKind::Ordered(Order::Kill) => {
             outln!("{name}{process} was killed from the console, and stays down until it is started there.")
         }
-        What::Ordered(Order::Start) => outln!("{name} was started from the console."),
-        What::Ordered(Order::Pause) => outln!("{name}{process} was paused from the console."),
-        What::Ordered(Order::Continue) => outln!("{name}{process} continues."),
-        What::Killed => outln!("{name}{process} did not stop when asked, and was killed."),
+        EventKind::Ordered(Order::Start) => outln!("{name} was started from the console."),
+        EventKind::Ordered(Order::Pause) => outln!("{name}{process} was paused from the console."),
+        EventKind::Ordered(Order::Continue) => outln!("{name}{process} continues."),
+        EventKind::Killed => outln!("{name}{process} did not stop when asked, and was killed."),
     }
 }
 

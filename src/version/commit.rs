@@ -19,7 +19,7 @@ pub(crate) fn abbreviate(commit: &str) -> &str {
 /// Files and folders of which one changes with [`head`]. All exist, because a missing one would make cargo rebuild every time.
 pub(crate) fn paths_to_watch(root: &Path) -> Vec<PathBuf> {
     let folder = |flag| git(root, &["rev-parse", flag]).map(|path| root.join(path));
-    // They differ in a linked work tree.
+    // The two directories differ in a linked work tree.
     let Some((own, common)) = folder("--git-dir").zip(folder("--git-common-dir")) else {
         return Vec::new();
     };

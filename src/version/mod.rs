@@ -10,7 +10,7 @@ pub(crate) const COMMIT: Option<&str> = match env!("BUILT_FROM_COMMIT") {
     _ => None,
 };
 
-/// Such as `0.1.3 (1a2b3c4d5e6f)`, or only the number.
+/// The version with its commit, such as `0.1.3 (1a2b3c4d5e6f)`, or only the number.
 pub(crate) fn text() -> String {
     let number = env!("CARGO_PKG_VERSION");
     match COMMIT {
