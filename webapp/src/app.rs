@@ -77,7 +77,7 @@ impl App {
                 name,
                 earlier: Box::new(earlier),
             }),
-            // That this request stored nothing says nothing about the earlier one.
+            // This request stored nothing, but the outcome of the earlier submission is still unknown.
             Err(StoreError::NoQuorum(why) | StoreError::Timeout(why) | StoreError::Refused(why))
                 if submission.is_unsure =>
             {

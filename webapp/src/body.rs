@@ -27,7 +27,7 @@ pub(crate) enum BodyError {
     /// More than [`BODY_BYTES_MAX`].
     #[error("the body is larger than {BODY_BYTES_MAX} bytes")]
     TooLarge,
-    /// It did not arrive within [`BODY_TIMEOUT`].
+    /// The body did not arrive within [`BODY_TIMEOUT`].
     #[error("the body did not arrive within {} seconds", BODY_TIMEOUT.as_secs())]
     TooSlow,
     /// The connection broke or the framing is wrong.

@@ -169,7 +169,7 @@ impl Reader<'_> {
         Ok(current.collect())
     }
 
-    /// The same as [`Reader::nearest`], from the names' own keys.
+    /// Like [`Reader::nearest`], but reads the names' own keys instead of an index.
     async fn scan(&mut self, cursor: Option<Cursor>, wanted: usize) -> Result<Vec<StoredEntry>, StoreError> {
         let is_beyond = |position: Position| match cursor {
             None => true,

@@ -41,7 +41,7 @@ pub(crate) struct Batch {
 /// The names after a revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// There are none yet.
+    /// No newer name has been registered yet.
     Nothing,
     /// The names of the next revision. There may be more.
     Batch(Arc<Batch>),

@@ -55,7 +55,7 @@ pub(crate) enum NameError {
     /// Its comparison key would be longer than [`KEY_BYTES_MAX`] bytes.
     #[error("this name is too long once its compatibility characters are expanded")]
     ExpandsTooFar,
-    /// It contains a forbidden character.
+    /// The name contains a forbidden character.
     #[error("a name cannot contain {what} (U+{code:04X}, character {position})")]
     Forbidden {
         /// The kind of character, with its article.
@@ -65,7 +65,7 @@ pub(crate) enum NameError {
         /// Its position in the trimmed text, counted from 1.
         position: usize,
     },
-    /// It has no visible character.
+    /// The name has no visible character.
     #[error("a name needs at least one visible character")]
     Invisible,
     /// Its first character is a combining mark.

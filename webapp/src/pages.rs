@@ -82,7 +82,7 @@ struct ListPage<'a> {
     is_first: bool,
     revision: i64,
     total: Option<u64>,
-    /// The same, for display.
+    /// `total`, formatted for display.
     count: String,
     rows: Vec<Row>,
     newer: Option<String>,

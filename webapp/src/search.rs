@@ -75,7 +75,7 @@ pub(crate) async fn search(registry: &Registry, start: &Name, limit: usize) -> R
 struct Search<'a> {
     /// The comparison key of the text.
     typed: &'a str,
-    /// The same, folded.
+    /// `typed`, folded.
     wanted: String,
     /// The limit applies to each spelling, because every Joseph sorts before José.
     per_spelling: usize,

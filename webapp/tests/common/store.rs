@@ -23,11 +23,11 @@ use tonic::{Request, Response, Status};
 
 /// How a call fails.
 pub enum Fault {
-    /// It is rejected, because there is no leader. Nothing is executed.
+    /// The call is rejected, because there is no leader. Nothing is executed.
     NoLeader,
-    /// It is rejected, because the store is full. Nothing is executed.
+    /// The call is rejected, because the store is full. Nothing is executed.
     NoSpace,
-    /// It is executed, but the response is lost.
+    /// The call is executed, but the response is lost.
     LoseAnswer,
     /// The request is lost: it is not executed, but the caller cannot know that.
     LoseRequest,
@@ -35,9 +35,9 @@ pub enum Fault {
     Delay,
     /// The request is lost, and another client stores this value under the compared keys.
     Overtaken(Vec<u8>),
-    /// It signals `begun`, and continues after `go`.
+    /// The call signals `begun`, and continues after `go`.
     Wait { begun: Arc<Notify>, go: Arc<Notify> },
-    /// It is never answered.
+    /// The call is never answered.
     Hang,
 }
 
