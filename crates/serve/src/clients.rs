@@ -20,8 +20,8 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
-    door::Door,
-    room::{Place, Room},
+    fair_pool::{Place, Room},
+    startup_gate::StartupGate,
 };
 
 /// The bits of an IPv6 address that identify a client, which can choose the other bits freely.
@@ -47,7 +47,7 @@ struct ClientsInner {
     accepted: AtomicU64,
     connections_refused: AtomicU64,
     requests_refused: AtomicU64,
-    door: OnceLock<Door>,
+    gate: OnceLock<StartupGate>,
 }
 
 #[derive(Debug)]
@@ -79,12 +79,12 @@ pub fn client_of(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Makes these clients wait at a door.
+/// Routes the HTTP/2 connections of these clients through a startup gate.
 ///
 /// # Panics
-/// If they have one already.
-pub fn put_behind(clients: &Clients, door: Door) {
-    assert!(clients.0.door.set(door).is_ok(), "clients have one door");
+/// If a gate is already set.
+pub fn set_startup_gate(clients: &Clients, gate: StartupGate) {
+    assert!(clients.0.gate.set(gate).is_ok(), "clients have one gate");
 }
 
 impl Clients {
@@ -99,7 +99,7 @@ impl Clients {
             accepted: AtomicU64::new(0),
             connections_refused: AtomicU64::new(0),
             requests_refused: AtomicU64::new(0),
-            door: OnceLock::new(),
+            gate: OnceLock::new(),
         }))
     }
 
@@ -132,8 +132,8 @@ impl Clients {
         self.0.requests_refused.load(Relaxed)
     }
 
-    pub(crate) fn closed_door(&self) -> Option<&Door> {
-        self.0.door.get().filter(|door| !door.is_open())
+    pub(crate) fn closed_gate(&self) -> Option<&StartupGate> {
+        self.0.gate.get().filter(|gate| !gate.is_open())
     }
 
     /// Adds a connection. `None` if the limit is reached and all others have requests in progress.
@@ -171,7 +171,7 @@ impl Clients {
 impl Drop for Client {
     fn drop(&mut self) {
         let mut by_address = self.all.0.by_address.lock();
-        // The same address may have connected again in the meantime.
+        // A new client may have connected from this address in the meantime.
         if by_address
             .get(&self.address)
             .is_some_and(|client| client.strong_count() == 0)
@@ -194,7 +194,7 @@ impl Connection {
             self.place.moves();
             self.spoke();
         }
-        // If it is dropped here, the request no longer counts.
+        // Dropping the guard of a rejected request reverts the counts.
         let underway = Underway(self.clone());
         let has_room = own + total < all.requests_max.load(Relaxed) && before < REQUESTS_MAX;
         if !has_room {

@@ -16,13 +16,13 @@ mod answer;
 mod authority;
 mod clients;
 mod descriptors;
-mod door;
+mod fair_pool;
 mod linger;
 mod listener;
 mod outbox;
-mod room;
 mod sending;
 mod sniff;
+mod startup_gate;
 mod upgrade;
 
 use std::{
@@ -60,21 +60,21 @@ use authority::{AnyAuthority, PAYLOAD_BYTES_MAX};
 pub use clients::{Clients, client_of};
 use clients::{Connection, STREAMS_MAX, Underway};
 pub use descriptors::raise_open_files;
-use door::Door;
+pub use fair_pool::{Place, Room};
 use linger::{Lent, discard, lend, linger};
 pub use listener::{Listener, LocalListener, notice_disappearance};
 use outbox::Outbox;
-pub use room::{Place, Room};
 use sending::Streams;
 pub use sending::ends_with;
 use sniff::{Sniffed, sniff};
+use startup_gate::StartupGate;
 use upgrade::Pending;
 pub use upgrade::Upgrade;
 
 /// For the other crates of Quorate. It changes without notice.
 #[doc(hidden)]
 pub mod internals {
-    pub use crate::{clients::put_behind, door::Door};
+    pub use crate::{clients::set_startup_gate, startup_gate::StartupGate};
 }
 
 /// Maximum size of the head of an HTTP/1.1 request.
@@ -106,7 +106,7 @@ pub enum Security {
     Plain,
     /// HTTP over TLS.
     Tls(ServerTls),
-    /// Both. The first byte of a connection tells which.
+    /// HTTP with or without TLS, detected from the first byte of a connection.
     Either(ServerTls),
 }
 
@@ -338,14 +338,14 @@ impl Port {
         service: Service,
     ) -> Result<(), BoxError> {
         connection.spoke();
-        match self.clients.closed_door() {
+        match self.clients.closed_gate() {
             // Boxed, because few connections need it.
-            Some(door) => Box::pin(self.speak_at(door, stream, connection, service)).await,
-            None => self.speak_freely(stream, connection, service).await,
+            Some(gate) => Box::pin(self.serve_gated(gate, stream, connection, service)).await,
+            None => self.serve_ungated(stream, connection, service).await,
         }
     }
 
-    async fn speak_freely(
+    async fn serve_ungated(
         &self,
         stream: Sniffed<AnyStream>,
         connection: Arc<Connection>,
@@ -359,17 +359,17 @@ impl Port {
         ended
     }
 
-    async fn speak_at(
+    async fn serve_gated(
         &self,
-        door: &Door,
+        gate: &StartupGate,
         stream: Sniffed<AnyStream>,
         connection: Arc<Connection>,
         service: Service,
     ) -> Result<(), BoxError> {
-        let held = self.stop.run_until_cancelled(door.hold(stream)).await;
+        let held = self.stop.run_until_cancelled(gate.hold(stream)).await;
         let (stream, visit) = match held.transpose()? {
             None => return Ok(()),
-            Some((stream, None)) => return self.speak_freely(stream, connection, service).await,
+            Some((stream, None)) => return self.serve_ungated(stream, connection, service).await,
             Some((stream, Some(visit))) => (stream, visit),
         };
         let (stream, returned) = lend(stream);
@@ -382,7 +382,7 @@ impl Port {
             }
             () = visit.sends_away(&over) => {
                 let mut stream = returned.await?;
-                door::send_away(&mut stream).await?;
+                startup_gate::send_away(&mut stream).await?;
                 discard(stream).await;
                 Ok(())
             }

@@ -43,7 +43,7 @@ pub(crate) async fn linger<T: AsyncRead + Unpin>(returned: oneshot::Receiver<T>)
     }
 }
 
-/// The same for a stream that is not lent.
+/// Reads and discards input until the client closes the connection, or [`LINGER_MAX`] has passed.
 pub(crate) async fn discard(mut stream: impl AsyncRead + Unpin) {
     // The result does not matter: nothing more can be done for the client.
     let _ = tokio::time::timeout(LINGER_MAX, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;

@@ -319,7 +319,7 @@ mod tests {
             }
             Poll::<()>::Pending
         }));
-        // It is only left waiting without a turn once it has nothing more to do.
+        // The connection may wait without a turn only once it has nothing more to do.
         poll_fn(|context| {
             assert!(turn.poll_between(http.as_mut(), context).is_pending());
             turn.poll_over(context)

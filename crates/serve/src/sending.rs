@@ -7,7 +7,7 @@ use std::{cell::RefCell, pin::pin, sync::Arc, task::Poll};
 
 use kv_process::panics::contained;
 
-use crate::room::{Place, Seat};
+use crate::fair_pool::{Place, Seat};
 
 tokio::task_local! {
     /// The place in a room of the response that this task is sending.

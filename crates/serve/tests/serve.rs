@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 /// Timeout for silent connections, in the test that waits for it.
 const FIRST: Duration = Duration::from_secs(1);
 /// Timeout for everything that should succeed.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Flow-control window of requests.
 const WINDOW_BYTES: u32 = 64 << 10;
 
@@ -67,14 +67,14 @@ fn serve(listener: TcpListener, clients: Clients, first: Duration) -> Cancellati
         },
         window_bytes: WINDOW_BYTES,
         stop: stop.clone(),
-        drain_timeout: PATIENCE,
+        drain_timeout: TEST_TIMEOUT,
     };
     tokio::spawn(port.serve(listener, |_: Sender| answer));
     stop
 }
 
 async fn start(clients: &Clients) -> SocketAddr {
-    start_closing_after(2 * PATIENCE, clients).await
+    start_closing_after(2 * TEST_TIMEOUT, clients).await
 }
 
 /// Starts a server that closes connections without a request after this time.
@@ -108,13 +108,15 @@ async fn ask(send: &SendRequest<Bytes>, request: Request<()>) -> Result<String, 
         let data = body.data().await.transpose()?.unwrap_or_default();
         Ok(String::from_utf8_lossy(&data).into_owned())
     };
-    tokio::time::timeout(PATIENCE, asked).await.expect("an answer")
+    tokio::time::timeout(TEST_TIMEOUT, asked)
+        .await
+        .expect("an answer")
 }
 
 async fn says(stream: &mut TcpStream, bytes: &[u8]) -> String {
     stream.write_all(bytes).await.unwrap();
     let mut answer = vec![0; 4096];
-    let read = tokio::time::timeout(PATIENCE, stream.read(&mut answer));
+    let read = tokio::time::timeout(TEST_TIMEOUT, stream.read(&mut answer));
     let length = read.await.expect("an answer").unwrap();
     String::from_utf8_lossy(&answer[..length]).into_owned()
 }
@@ -130,7 +132,7 @@ async fn only_a_port_with_large_windows_accepts_large_frames() {
             timing: Timing::default(),
             window_bytes,
             stop: CancellationToken::new(),
-            drain_timeout: PATIENCE,
+            drain_timeout: TEST_TIMEOUT,
         };
         tokio::spawn(port.serve(listener, |_: Sender| answer));
         stream
@@ -162,7 +164,7 @@ async fn connections_without_a_request_are_closed_and_others_are_not() {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(said).await.unwrap();
         let mut rest = Vec::new();
-        let ended = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut rest));
+        let ended = tokio::time::timeout(TEST_TIMEOUT, stream.read_to_end(&mut rest));
         assert_eq!(ended.await.expect("the end of the connection").unwrap(), 0);
     }
     // These connections are older than those that were closed.
@@ -263,7 +265,7 @@ async fn an_unread_request_delays_no_other() {
         .send_request(request("/echo"), false)
         .unwrap();
     upload.send_data(Bytes::from(vec![0; 1 << 20]), true).unwrap();
-    let answer = tokio::time::timeout(PATIENCE, response)
+    let answer = tokio::time::timeout(TEST_TIMEOUT, response)
         .await
         .expect("an answer")
         .unwrap();

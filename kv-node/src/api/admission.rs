@@ -1,7 +1,7 @@
 //! Keeps clients away from a node until it has caught up, so that they use the other members.
 //!
-//! etcd accepts no connections until then. A node does, because it answers probes and tells its state. gRPC's libraries only get brief visits
-//! ([`Door`]), and calls that they would not repeat after an error are sent back unprocessed. Other calls are turned away
+//! etcd accepts no connections until then. A node does, because it answers probes and reports its state. gRPC's libraries only get brief visits
+//! ([`StartupGate`]), and calls that they would not repeat after an error are sent back unprocessed. Other calls are turned away
 //! before they are executed, in the way that makes each kind of client try another member. The
 //! error depends on the client: etcd's Go client repeats a write after only one text, and our earlier releases after others.
 
@@ -10,7 +10,7 @@ use std::{sync::Arc, time::Duration};
 use axum::{Router, extract::Request, response::Response};
 use http::HeaderMap;
 use kv_proto::Method;
-use kv_serve::internals::Door;
+use kv_serve::internals::StartupGate;
 use tokio::{
     sync::{SetOnce, watch},
     time::{Instant, timeout},
@@ -107,13 +107,13 @@ fn method_of(path: &str) -> Option<Method> {
 }
 
 /// How long a call waits before it is sent back unprocessed. `None` if it gets a response or an error instead.
-fn patience(path: &str, headers: &HeaderMap, node: Option<&Node>) -> Option<Duration> {
+fn hold_timeout(path: &str, headers: &HeaderMap, node: Option<&Node>) -> Option<Duration> {
     let need = Need::of(path);
     if need == Need::Node || node.is_some_and(|node| need.is_met_by(node)) {
         return None;
     }
     match Client::of(headers) {
-        // It repeats all other calls after an error, and more often than once, which helps while all members are starting.
+        // The Go client retries all other calls after an error, and more than once, which helps while all members are starting.
         Client::EtcdGo => (Method::of_path(path) == Some(Method::RangeStream)).then_some(Duration::ZERO),
         // The second attempt needs time, too.
         Client::Grpc => Some(time_left(headers).map_or(START_WAIT, |left| START_WAIT.min(left / 4))),
@@ -155,22 +155,22 @@ impl Admission {
         assert!(self.started.set((node, port)).is_ok(), "a node starts once");
     }
 
-    /// Lets in the clients that wait at the door. The node serves them from now on.
+    /// Lets in the clients that wait at the gate. The node serves them from now on.
     pub(crate) fn open(&self) {
         self.opened.cancel();
     }
 
-    /// What holds back clients until [`Admission::open`].
-    pub(crate) fn door(&self) -> Door {
-        // The node counts the connections that pass this door, so the door must not keep it alive.
+    /// The gate that holds back clients until [`Admission::open`].
+    pub(crate) fn gate(&self) -> StartupGate {
+        // The node counts the connections that pass this gate, so the gate must not keep it alive.
         let started = Arc::downgrade(&self.started);
-        Door::new(self.opened.clone(), move |uri, headers| {
+        StartupGate::new(self.opened.clone(), move |uri, headers| {
             let started = started.upgrade()?;
-            patience(uri.path(), headers, started.get().map(|(node, _)| node))
+            hold_timeout(uri.path(), headers, started.get().map(|(node, _)| node))
         })
     }
 
-    /// The service.
+    /// The service of the client port until the node has caught up.
     pub(crate) fn router(&self) -> Router {
         let admission = self.clone();
         Router::new().fallback(async move |request: Request| {
@@ -178,7 +178,7 @@ impl Admission {
                 event_source::is_asking(&request) && request.uri().path().starts_with("/v1/");
             let response = admission.clone().answer(request).await;
             if is_event_source {
-                return event_source::invite_back(response);
+                return event_source::prompt_reconnect(response);
             }
             response
         })
@@ -257,7 +257,8 @@ mod tests {
 
     #[test]
     fn calls_are_sent_back_if_their_client_would_not_repeat_them() {
-        let (grpc, agent) = (("content-type", "application/grpc"), ("user-agent", "grpc"));
+        let grpc = ("content-type", "application/grpc");
+        let agent = ("user-agent", "grpc");
         let go = [grpc, agent, ("client-api-version", "3.7")];
         let hurried = [grpc, agent, ("grpc-timeout", "2S")];
         for (method, headers, expected) in [
@@ -272,7 +273,7 @@ mod tests {
             let header = |(name, value): &(&str, &str)| (name.parse().unwrap(), value.parse().unwrap());
             let headers: HeaderMap = headers.iter().map(header).collect();
             assert_eq!(
-                patience(method.path(), &headers, None),
+                hold_timeout(method.path(), &headers, None),
                 expected,
                 "{method:?} {headers:?}"
             );
@@ -282,7 +283,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn calls_wait_for_a_start_unless_their_client_tries_again() {
         let admission = Admission::new(watch::channel(String::new()).1);
-        let (grpc, agent) = (("content-type", "application/grpc"), ("user-agent", "grpc"));
+        let grpc = ("content-type", "application/grpc");
+        let agent = ("user-agent", "grpc");
         let go = [grpc, agent, ("client-api-version", "3.5")];
         for (path, headers, expected) in [
             ("/livez", &[agent][..], Duration::ZERO),

@@ -8,7 +8,7 @@ use http::{HeaderValue, Method, StatusCode, header};
 
 const MEDIA_TYPE: &str = "text/event-stream";
 
-/// For every stream. Otherwise nginx holds its messages back until a buffer is full.
+/// Disables nginx's response buffering, which would delay the messages of a stream. Set on every stream.
 pub(super) const UNBUFFERED: [(&str, &str); 1] = [("x-accel-buffering", "no")];
 
 /// Whether a request accepts nothing but server-sent events, like that of an `EventSource`.
@@ -17,8 +17,8 @@ pub(super) fn is_asking(request: &Request) -> bool {
     request.method() == Method::GET && accepted.is_some_and(|accepted| accepted == MEDIA_TYPE)
 }
 
-/// Turns an error that will pass into a stream without events. The error's line of JSON becomes a comment.
-pub(super) fn invite_back(response: Response) -> Response {
+/// Turns a transient error into a stream without events. The error's line of JSON becomes a comment.
+pub(super) fn prompt_reconnect(response: Response) -> Response {
     let will_pass = [
         StatusCode::TOO_MANY_REQUESTS,
         StatusCode::SERVICE_UNAVAILABLE,

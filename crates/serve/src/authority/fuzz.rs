@@ -1,4 +1,4 @@
-//! Checks the rewriting of `:authority`, for the fuzz target and its twin. h2, which decodes what the rewriting only skims, is the judge.
+//! Checks the rewriting of `:authority`, for the fuzz target and its ordinary test. h2, which decodes what the rewriting only skims, is the judge.
 
 use std::collections::BTreeMap;
 
@@ -76,7 +76,7 @@ fn check_frames(sent: &[Vec<u8>]) {
             .position(is_first)
             .expect("a request begins with headers");
         assert_eq!(sent[place], passed[place], "what h2 accepts is not rewritten");
-        // It can be missing, because h2 overlooks errors in the rest of a request that it has refused.
+        // The request can be missing, because h2 overlooks errors in the rest of a request that it has refused.
         assert!(
             helped.get(stream).is_none_or(|same| same == request),
             "the table is intact"

@@ -76,7 +76,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for AnyAuthority<T> {
         }
         let length = this.ready.min(buffer.remaining());
         buffer.put_slice(&this.held[..length]);
-        // Also frees the memory, which idle connections would keep.
+        // `split_off` also frees the memory, which idle connections would otherwise keep.
         this.held = this.held.split_off(length);
         this.ready -= length;
         Poll::Ready(Ok(()))

@@ -127,10 +127,11 @@ proptest! {
     fn only_invalid_authorities_change(
         requests in vec((spelling(), authority()), 1..4), piece_bytes in 1..600_usize, buffer_bytes in 1..600_usize,
     ) {
-        let (mut sent, mut expected) = (Vec::new(), Vec::new());
+        let mut sent = Vec::new();
+        let mut expected = Vec::new();
         for (spelling, authority) in requests {
             let request = spelling.request(&text(&authority, spelling.is_coded));
-            // The same bytes as data must stay.
+            // Identical bytes in a DATA frame must not be rewritten.
             let data = frame(0, 0, 1, &request);
             sent.extend([&request[..], &data].concat());
             let is_valid = Authority::try_from(authority).is_ok();

@@ -51,7 +51,7 @@ async fn serve(State(api): State<Api>, request: Request<Body>) -> Response {
     let response = route(&api, request).await.unwrap_or_else(Problem::into_response);
     api.metrics().rest(response.status());
     if is_event_source {
-        return event_source::invite_back(response);
+        return event_source::prompt_reconnect(response);
     }
     response
 }

@@ -5,7 +5,7 @@
 //! | --- | --- |
 //! | `identity` | the identity of the node, and how it finds its cluster |
 //! | `consensus` | starts Raft |
-//! | `damaged_log` | opens the log, and mends it |
+//! | `damaged_log` | opens the log, and repairs it |
 //! | `error` | why a node does not start, or cannot continue |
 //! | `forks` | compares the log with those of the other members before Raft starts |
 //! | `lifecycle` | runs the node, and restarts it after a fault |
@@ -226,7 +226,7 @@ impl Running {
         let for_members = Bounds::for_members();
         let for_clients = Bounds::for_clients(kv_serve::raise_open_files());
         running.connections = Some(for_clients.clients().clone());
-        kv_serve::internals::put_behind(for_clients.clients(), running.admission.door());
+        kv_serve::internals::set_startup_gate(for_clients.clients(), running.admission.gate());
         let for_probes = Bounds::for_probes();
         for (port, security) in peer_ports {
             running.peer_servers.spawn(server::serve(

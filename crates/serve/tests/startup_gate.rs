@@ -1,4 +1,4 @@
-//! Clients at the door of a server that is starting.
+//! Tests of the startup gate, with clients on a real port.
 
 // Tests and their helpers panic on the first unexpected result.
 #![allow(clippy::unwrap_used)]
@@ -19,7 +19,7 @@ use http::{Request, Response};
 use http_body_util::Empty;
 use kv_serve::{
     Clients, Port, Security, Timing,
-    internals::{Door, put_behind},
+    internals::{StartupGate, set_startup_gate},
 };
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
@@ -40,12 +40,12 @@ impl Starting {
             served: Arc::default(),
         };
         let clients = Clients::new(100, 100);
-        let door = Door::new(server.opened.clone(), |uri, _| match uri.path() {
+        let gate = StartupGate::new(server.opened.clone(), |uri, _| match uri.path() {
             "/data" => Some(Duration::ZERO),
             "/patient" => Some(Duration::from_secs(3600)),
             _ => None,
         });
-        put_behind(&clients, door);
+        set_startup_gate(&clients, gate);
         let port = Port {
             security: Security::Plain,
             clients,

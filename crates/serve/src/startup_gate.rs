@@ -1,13 +1,14 @@
-//! Keeps the clients of a server that is starting on its other replicas, although it answers some calls already.
+//! Steers gRPC clients to other replicas while a server is starting, but still lets through the calls that it can already answer.
 //!
-//! gRPC's libraries use a connection once the server has sent its settings. Holding those back would keep them away, but also from the calls
-//! that only this server can answer. So they get a short *visit* about twice a second, which ends with GOAWAY. If they make a call during it that
-//! the server cannot answer yet, a second GOAWAY says that no call was processed, and they repeat their calls on another connection.
+//! gRPC libraries use a connection once the server has sent its SETTINGS frame. Withholding that frame would keep them away, but would also
+//! block the calls that only this server can answer. So about twice a second, a client gets a *visit*: a short window for calls, which ends with
+//! GOAWAY. If the server cannot answer one of those calls yet, a second GOAWAY reports that none was processed, and the library transparently
+//! retries them on another connection.
 //!
-//! They do that only once. Visits therefore follow the time of day: when one server sends a client away, its visits to the others have ended too.
-//! With clocks that differ by more than 100 ms, the second attempt can reach another server that is starting.
+//! Libraries retry transparently only once. Visits are therefore aligned to the wall clock: when one server rejects a client, its visits to the
+//! others have ended too. With a clock skew above 100 ms, the retry can reach another server that is starting.
 //!
-//! Clients that send a request without waiting, such as browsers and probes, are served at once.
+//! Clients that send a request without waiting for SETTINGS, such as browsers and probes, are served at once.
 
 use std::{
     fmt,
@@ -30,13 +31,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::sniff::{PREFACE, Sniffed};
 
-/// Visits begin at multiples of this. With the wait and the grace, it must stay below the second that Kubernetes gives a probe.
+/// Visits begin at multiples of this period. Together with `WAIT_MIN` and `GRACE`, it must stay below Kubernetes' probe timeout of 1 s.
 const PERIOD: Duration = Duration::from_millis(300);
-/// Libraries that use the first address that works try the next one after 250 ms (RFC 8305). That one has to win.
+/// Minimum delay before a visit. Libraries that race addresses try the next one after 250 ms (RFC 8305), which must connect first.
 const WAIT_MIN: Duration = Duration::from_millis(350);
 /// How long a client may begin calls.
 const VISIT: Duration = Duration::from_millis(50);
-/// How long the server waits for them after that.
+/// How long the server waits for calls in transit after a visit.
 const GRACE: Duration = Duration::from_millis(100);
 
 /// A client that sends more than this before its first request is not held back.
@@ -48,34 +49,34 @@ const WINDOW_UPDATE: u8 = 0x8;
 /// The window of a new connection.
 const FIRST_WINDOW_BYTES: u32 = 65_535;
 const LARGEST_WINDOW_BYTES: u32 = (1 << 31) - 1;
-/// Libraries show it in their error if the second attempt fails too.
+/// The debug data of GOAWAY. Libraries show it in their error if the retry fails too.
 const REASON: &[u8] = b"quorate: this node is starting, see /readyz";
 
 type Service<R> = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, R> + Send>;
-type Patience = dyn Fn(&Uri, &HeaderMap) -> Option<Duration> + Send + Sync;
+type HoldTimeout = dyn Fn(&Uri, &HeaderMap) -> Option<Duration> + Send + Sync;
 
-/// Stands between clients and a server until that is ready.
+/// Holds back HTTP/2 clients until the server is ready.
 #[derive(Clone)]
-pub struct Door {
+pub struct StartupGate {
     opened: CancellationToken,
-    patience: Arc<Patience>,
+    hold_timeout: Arc<HoldTimeout>,
 }
 
-impl fmt::Debug for Door {
+impl fmt::Debug for StartupGate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Door").finish_non_exhaustive()
+        f.debug_struct("StartupGate").finish_non_exhaustive()
     }
 }
 
-impl Door {
-    /// The door opens for good when `opened` is cancelled. `patience` returns how long a call waits for that before its client is sent away,
+impl StartupGate {
+    /// The gate opens permanently when `opened` is cancelled. `hold_timeout` returns how long a call waits for that before its client is sent away,
     /// or `None` if the service is to answer it.
     pub fn new(
         opened: CancellationToken,
-        patience: impl Fn(&Uri, &HeaderMap) -> Option<Duration> + Send + Sync + 'static,
-    ) -> Door {
-        let patience = Arc::new(patience);
-        Door { opened, patience }
+        hold_timeout: impl Fn(&Uri, &HeaderMap) -> Option<Duration> + Send + Sync + 'static,
+    ) -> StartupGate {
+        let hold_timeout = Arc::new(hold_timeout);
+        StartupGate { opened, hold_timeout }
     }
 
     pub(crate) fn is_open(&self) -> bool {
@@ -90,7 +91,7 @@ impl Door {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let mut held = Vec::new();
         let listen = async {
-            while held.len() <= HELD_BYTES_MAX && !copes(&held) {
+            while held.len() <= HELD_BYTES_MAX && !is_exempt(&held) {
                 if stream.read_buf(&mut held).await? == 0 {
                     return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
                 }
@@ -104,7 +105,7 @@ impl Door {
             () = sleep(until_next_visit(now)) => true,
         };
         let visit = is_visit.then(|| Visit {
-            door: self.clone(),
+            gate: self.clone(),
             calls: Arc::default(),
             admitted: CancellationToken::new(),
         });
@@ -119,9 +120,9 @@ fn until_next_visit(now: Duration) -> Duration {
 }
 
 /// Whether the first bytes of a connection show that its client needs no holding back: it has sent a request, or is Quorate's client or balancer.
-/// Those also wait for the settings, but try one server at a time, and repeat calls that were refused. All their releases ask for the
+/// The latter two also wait for SETTINGS, but try one server at a time, and retry calls that were refused. All their releases ask for the
 /// largest window.
-fn copes(bytes: &[u8]) -> bool {
+fn is_exempt(bytes: &[u8]) -> bool {
     let largest = (LARGEST_WINDOW_BYTES - FIRST_WINDOW_BYTES).to_be_bytes();
     let mut frames = bytes.get(PREFACE.len()..).unwrap_or_default();
     while let Some((&[high, middle, low, kind, ..], rest)) = frames.split_first_chunk::<FRAME_HEAD_BYTES>() {
@@ -136,7 +137,7 @@ fn copes(bytes: &[u8]) -> bool {
 
 /// A connection whose calls are either all passed to the service, or all repeated elsewhere.
 pub(crate) struct Visit {
-    door: Door,
+    gate: StartupGate,
     calls: Arc<Calls>,
     admitted: CancellationToken,
 }
@@ -144,14 +145,14 @@ pub(crate) struct Visit {
 #[derive(Default)]
 struct Calls {
     arrived: Notify,
-    /// The least patience of those that the server cannot answer yet.
-    patience: Mutex<Option<Duration>>,
+    /// The shortest hold timeout of the calls that the server cannot answer yet.
+    hold_timeout: Mutex<Option<Duration>>,
 }
 
 impl Visit {
     /// Keeps all calls from `service` until they are admitted.
     pub(crate) fn guard<R: 'static>(&self, service: Service<R>) -> Service<R> {
-        let door = self.door.clone();
+        let gate = self.gate.clone();
         let calls = self.calls.clone();
         let admitted = self.admitted.clone();
         let service = Arc::new(Mutex::new(service));
@@ -159,9 +160,9 @@ impl Visit {
             if admitted.is_cancelled() {
                 return service.lock()(request);
             }
-            if let Some(patience) = (door.patience)(request.uri(), request.headers()) {
-                let mut least = calls.patience.lock();
-                *least = Some(least.map_or(patience, |least| least.min(patience)));
+            if let Some(hold_timeout) = (gate.hold_timeout)(request.uri(), request.headers()) {
+                let mut least = calls.hold_timeout.lock();
+                *least = Some(least.map_or(hold_timeout, |least| least.min(hold_timeout)));
             }
             calls.arrived.notify_one();
             let service = service.clone();
@@ -177,20 +178,20 @@ impl Visit {
     /// Cancels `over` when the client may begin no more calls. Returns only if it has to be sent away: then no call has reached the service, or
     /// ever will.
     pub(crate) async fn sends_away(&self, over: &CancellationToken) {
-        let loses_patience = async {
+        let times_out = async {
             sleep(VISIT).await;
             over.cancel();
             sleep(GRACE).await;
             // The first call of a distant or busy client can be late.
             self.calls.arrived.notified().await;
-            let Some(patience) = *self.calls.patience.lock() else {
+            let Some(hold_timeout) = *self.calls.hold_timeout.lock() else {
                 return false;
             };
-            // Whole periods, so that it does not end during a visit.
-            sleep(PERIOD * patience.div_duration_f32(PERIOD) as u32).await;
+            // Whole periods, so that the wait does not end during a visit.
+            sleep(PERIOD * hold_timeout.div_duration_f32(PERIOD) as u32).await;
             true
         };
-        if self.door.opened.run_until_cancelled(loses_patience).await != Some(true) {
+        if self.gate.opened.run_until_cancelled(times_out).await != Some(true) {
             self.admitted.cancel();
             pending().await
         }
@@ -221,7 +222,7 @@ mod tests {
     #[test]
     fn only_a_request_or_the_largest_window_ends_the_wait() {
         let window = |bytes: u32| frame(WINDOW_UPDATE, &bytes.to_be_bytes());
-        // Its payload looks like the head of a request.
+        // The payload of this frame resembles the header of a HEADERS frame.
         let settings = frame(SETTINGS, &frame(HEADERS, b"abc"));
         for (last, expected) in [
             (Vec::new(), false),
@@ -230,8 +231,8 @@ mod tests {
             (frame(HEADERS, b""), true),
         ] {
             let bytes = [&PREFACE[..], &settings, &last].concat();
-            assert_eq!(copes(&bytes), expected, "{last:?}");
-            assert!((0..bytes.len()).all(|length| !copes(&bytes[..length])));
+            assert_eq!(is_exempt(&bytes), expected, "{last:?}");
+            assert!((0..bytes.len()).all(|length| !is_exempt(&bytes[..length])));
         }
     }
 

@@ -1,9 +1,9 @@
-//! Limits a resource that clients share, such as memory or connections. Every client holds places in a
-//! [`Room`]. When the room is full, stalled places are taken away for new ones.
+//! A fair pool for a resource that clients share, such as memory or connections. A [`Room`] is the pool, and a [`Place`] is a
+//! client's reservation in it. When the pool is full, stalled reservations are evicted for new ones.
 //!
-//! A place is only taken away if the room is full, the place has made no progress for some time, and no client
-//! that holds more has such a place. So a client that hoards space loses its own places, while a slow client is
-//! safe as long as no other client hoards.
+//! A reservation is evicted only if the pool is full, it has made no progress for the stall timeout, and no client that holds
+//! more has a stalled reservation. So a client that hoards space loses its own reservations, while a slow client is safe as long
+//! as no other client hoards.
 
 use std::{
     cmp::Reverse,
@@ -32,14 +32,14 @@ const NEVER: u64 = 0;
 /// `still_since` of a place that is in constant use. It is never taken away.
 const MOVING: u64 = u64::MAX;
 
-/// A limited number of connections or bytes. Clones share the same room.
+/// A fair pool of connections or bytes, with a fixed capacity. Clones share the pool.
 #[derive(Clone, Debug)]
 pub struct Room(Arc<RoomInner>);
 
 #[derive(Debug)]
 struct RoomInner {
     size: usize,
-    patience: Duration,
+    stall_timeout: Duration,
     opened: Instant,
     taken: Mutex<Taken>,
 }
@@ -61,7 +61,7 @@ pub(crate) struct Seat {
     loser: AtomicWaker,
 }
 
-/// A place in a room. Dropping it frees the space.
+/// A client's reservation in a [`Room`]. Dropping it frees the space.
 #[derive(Debug)]
 pub struct Place {
     room: Room,
@@ -70,13 +70,13 @@ pub struct Place {
 }
 
 impl Room {
-    /// Creates an empty room of this size. Places that have made no progress for the time `patience` can be
+    /// Creates an empty room of this size. Places that have made no progress for `stall_timeout` can be
     /// taken away.
     #[must_use]
-    pub fn new(size: usize, patience: Duration) -> Room {
+    pub fn new(size: usize, stall_timeout: Duration) -> Room {
         Room(Arc::new(RoomInner {
             size,
-            patience,
+            stall_timeout,
             opened: Instant::now(),
             taken: Mutex::default(),
         }))
@@ -122,7 +122,9 @@ impl Place {
     #[must_use]
     pub fn grow(&self, more: usize) -> bool {
         self.moved();
-        let RoomInner { size, patience, .. } = *self.room.0;
+        let RoomInner {
+            size, stall_timeout, ..
+        } = *self.room.0;
         let mut taken = self.room.0.taken.lock();
         let Some((own, _)) = taken.seats.get(&self.number) else {
             return false;
@@ -130,8 +132,8 @@ impl Place {
         // A place larger than half of the room counts as half. So it is accepted, and leaves space for others.
         let more = (own + more).min(size.div_ceil(2)).saturating_sub(*own);
         if taken.total + more > size {
-            let patience = u64::try_from(patience.as_millis()).unwrap_or(MOVING);
-            let before = self.room.now().checked_sub(patience);
+            let timeout_ms = u64::try_from(stall_timeout.as_millis()).unwrap_or(MOVING);
+            let before = self.room.now().checked_sub(timeout_ms);
             taken.clear(size - size / CLEARED_PART, more, self.number, before);
         }
         if taken.total + more > size {
