@@ -8,12 +8,12 @@
 //! | `startup` | puts a [`Node`] together, and stops it; [`recover`] |
 //! | [`cli`] | flags, and the settings that they result in |
 //! | `api` | what clients send: ports, etcd's services, REST, probes |
-//! | `overview` | the cluster as people see it |
+//! | `overview` | cluster status and diagnosis |
 //! | `node` | one running node, and its background work |
-//! | `cluster` | what is decided over time: founding, members, leases |
+//! | `cluster` | bootstrap, membership, leader transfer and leases |
 //! | `consensus` | one log that all members agree on: writes, reads, Raft, the peer protocol |
 //! | [`watch`], `security`, `data_dir` | events; passwords, tokens and certificates; files |
-//! | `format`, `telemetry` | the values that leave the process, and their bytes; what a node measures |
+//! | `format`, `telemetry` | encodings on disk and between nodes; measurements |
 //! | `runtime` | threads, tasks, clocks and addresses |
 //!
 //! A write takes this path: `api` decodes and checks the request, `consensus::write` puts the command into the log or

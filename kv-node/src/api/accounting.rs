@@ -1,4 +1,4 @@
-//! Tells the audit log, and the counts of busy clients, about requests. Without either, it costs two checks.
+//! Records requests in the audit log and in the per-client request counts. If both are disabled, the cost is two checks.
 
 use kv_core::{Caller, Command, Error, KeyRange, Op, Response, Txn};
 
@@ -86,7 +86,7 @@ impl<'a> Account<'a> {
         }
     }
 
-    /// The same for a read-only transaction.
+    /// Like [`Account::read`], for a read-only transaction.
     pub(super) fn read_txn(&self, txn: &Txn, error: Option<&ApiError>) {
         self.count(first_key(txn), false);
         if self.logs_read(error) {
@@ -135,7 +135,7 @@ impl PendingWrite<'_> {
     pub(super) fn end(mut self, result: Result<&(i64, Response), &ApiError>) {
         let has_purpose = self.0.as_ref().is_some_and(|(_, purpose, _)| purpose.is_some());
         match result {
-            // Its comparisons are the node's own. For the client, this is an error.
+            // The node generated the comparisons of this transaction, so the client sees their failure as an error.
             Ok((_, Response::Txn { succeeded: false, .. })) if has_purpose => self.log(None, None, |line| {
                 line.outcome = "refused";
                 line.error = Some("changed");
@@ -168,7 +168,8 @@ impl PendingWrite<'_> {
 impl Drop for PendingWrite<'_> {
     fn drop(&mut self) {
         self.log(None, None, |line| {
-            (line.outcome, line.error) = ("unknown", Some("cancelled"))
+            line.outcome = "unknown";
+            line.error = Some("cancelled");
         });
     }
 }

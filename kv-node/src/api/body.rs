@@ -19,11 +19,11 @@ const STANDSTILL_MAX: Duration = Duration::from_secs(5);
 /// Why a body could not be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BodyError {
-    /// It is larger than the limit.
+    /// The body is larger than the limit.
     TooLarge,
     /// The connection ended before the body was complete.
     BrokeOff,
-    /// It did not arrive before the deadline.
+    /// The body did not arrive before the deadline.
     TimedOut,
 }
 

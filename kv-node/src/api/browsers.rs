@@ -67,10 +67,10 @@ pub struct Browsers {
 /// Why a value of `--cors` is not an origin.
 #[derive(Debug, thiserror::Error)]
 pub enum OriginError {
-    /// It is not the address of a server.
+    /// The value is not the address of a server.
     #[error("--cors")]
     Address(#[from] AddressError),
-    /// It has no scheme.
+    /// The value has no scheme.
     #[error("--cors: {0:?} is not an origin such as https://app.example.com, or *")]
     NoScheme(String),
 }

@@ -1,6 +1,6 @@
 //! Operations shared by all protocols of the API: linearizable reads, proposals, limits and response headers.
 //!
-//! They are apart from `session`, because probes and metrics use them without a caller.
+//! These operations are separate from `session`, because probes and metrics use them without a caller.
 //!
 //! A read of a single key runs on the worker thread, which hands its other tasks over only if the kernel has not cached the
 //! value. Scans and transactions go through [`block_in_place`].
@@ -23,7 +23,7 @@ use super::{
         admission::{Admission, Claim},
         returned,
     },
-    version::{EtcdVersion, Likeness},
+    version::{EtcdProfile, EtcdVersion},
 };
 use crate::{
     api::{metrics::Metrics, server::memory},
@@ -96,9 +96,9 @@ impl Consistency {
 }
 
 impl Api {
-    pub(super) fn new(node: Node, likeness: Likeness) -> Api {
+    pub(super) fn new(node: Node, profile: EtcdProfile) -> Api {
         let identity = node.identity();
-        let metrics = Metrics::new(&node, likeness);
+        let metrics = Metrics::new(&node, profile);
         Api(Shared::new(ApiInner {
             admission: Admission::new(memory::for_reads(), metrics.waiting_for_memory.clone()),
             metrics,
@@ -111,7 +111,7 @@ impl Api {
             rewrites: Semaphore::new(REWRITES_MAX),
             uploads: Semaphore::new(REWRITES_MAX),
             turns: Turns::new(),
-            version: likeness.version,
+            version: profile.version,
             node,
         }))
     }
@@ -318,7 +318,7 @@ impl Api {
         let timed = |admit: Admit<'_>| {
             let began = std::time::Instant::now();
             let read = store.range_if(caller, range, admit);
-            // That one is tried again.
+            // A read that lacks memory is retried, and only the retry is measured.
             if !matches!(read, Err(ApiError::NoMemory)) {
                 durations::range(began, read.is_ok());
             }

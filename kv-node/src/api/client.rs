@@ -1,4 +1,4 @@
-//! Recognizes the kind of a client by its request.
+//! Identifies a client's library from its request, because libraries differ in which errors they retry.
 
 use http::{
     Extensions, HeaderMap,

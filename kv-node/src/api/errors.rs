@@ -68,7 +68,7 @@ pub enum ApiError {
     /// The password is correct, but this node cannot issue tokens.
     #[error(transparent)]
     VerifyOnly(#[from] VerifyOnly),
-    /// The same as `Refused`, in the Lock or Election service.
+    /// Like `Refused`, in the Lock or Election service.
     #[error(transparent)]
     RefusedInService(kv_core::Error),
     /// A key in the queue for a lock or an election has disappeared, usually because its lease has expired.
@@ -135,7 +135,7 @@ impl From<StoreFault> for ApiError {
 pub enum Executed {
     /// Certainly not: it can be retried.
     No,
-    /// It may have been, or may still be: check before retrying.
+    /// The request may have been executed, or may still be: check before retrying.
     Unknown,
 }
 
@@ -229,7 +229,7 @@ impl ApiError {
                 "no_connection",
                 "there is no connection available",
             ),
-            // These two are not errors of etcd: its client library logs in for every stream, and ends a watch for good at those.
+            // The two login errors avoid etcd's texts: its client library logs in for every stream, and ends a watch permanently on them.
             ApiError::Login(_) => row(
                 Code::Unavailable,
                 Http::SERVICE_UNAVAILABLE,

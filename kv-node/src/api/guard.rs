@@ -34,21 +34,22 @@ pub(super) async fn guard(State(api): State<Api>, request: Request, next: Next) 
             Ok(message) => message,
             Err(error) => return unread(error).into_http(),
         };
-        // Membership changes are not checked again: the leader trusts the member that passes them on.
-        // This node may be far behind, for example because its disk is full, and not know yet that authentication is enabled.
-        let allowed = match Service::of_path(head.uri.path()) == Some(Service::Cluster) {
-            true if session.lacks_leader() => Err(ReadBarrierError::NoLeader.into()),
-            true => match api.barrier().await {
-                Ok(()) => session.allow_as(action, asked).await,
-                // Unlike a timeout, this says that nothing was changed.
-                Err(_) => Err(ReadBarrierError::NoLeader.into()),
-            },
-            // Such as a backup. Changes of members are logged with their outcome, by their service.
-            false => (session.allow_as(action, asked).await).inspect(|()| {
+        let allowed = if Service::of_path(head.uri.path()) == Some(Service::Cluster) {
+            // Membership changes are not checked again: the leader trusts the member that forwards them.
+            // This node may be far behind, for example because its disk is full, and not know yet that authentication is enabled.
+            if session.lacks_leader() || api.barrier().await.is_err() {
+                // Unlike a timeout, this error says that nothing was changed.
+                Err(ReadBarrierError::NoLeader.into())
+            } else {
+                session.allow_as(action, asked).await
+            }
+        } else {
+            // Calls such as a backup are audited here. The Cluster service audits its own calls, with their outcome.
+            session.allow_as(action, asked).await.inspect(|()| {
                 session
                     .account()
                     .log(action, None, |line| line.outcome = "allowed")
-            }),
+            })
         };
         (allowed, Request::from_parts(head, Body::from(message)))
     } else {

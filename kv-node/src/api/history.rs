@@ -1,4 +1,4 @@
-//! Who changed which keys, and which revision a time stands for.
+//! Reads the change history of keys with its authors, and resolves times to revisions.
 //!
 //! The index knows the revisions of every key, so a page of history visits the keys and reads only the values that it shows.
 

@@ -1,4 +1,4 @@
-//! Refuses a write if a part of its request limits it in a way that the route does not support. Ignoring that part would write more
+//! Rejects a write with a precondition or a dry-run option that its route does not support. Ignoring it would write more
 //! than the client has asked for.
 
 use axum::{
@@ -12,18 +12,18 @@ use tokio::time::Instant;
 
 use super::{body, problem::Problem};
 
-/// No route supports these in a write …
+/// Headers that no route supports in a write.
 const UNSUPPORTED: [HeaderName; 4] = [
     header::CONTENT_RANGE,
     header::RANGE,
     header::IF_RANGE,
     header::IF_UNMODIFIED_SINCE,
 ];
-/// … and only those of single keys these.
+/// Headers that only writes of single keys support.
 const PRECONDITIONS: [HeaderName; 2] = [header::IF_MATCH, header::IF_NONE_MATCH];
 /// The routes that refuse all parameters that they do not know.
 const STRICT: [&str; 4] = ["/v1/kv", "/v1/undo", "/v1/revert", "/v1/import"];
-/// Enough to read a body that says nothing.
+/// Large enough for a body without content, such as `{}` or `null`.
 const EMPTY_BYTES_MAX: usize = 1 << 10;
 
 /// Checks the headers and the query of a request.

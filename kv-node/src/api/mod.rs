@@ -68,7 +68,7 @@ pub(crate) use admission::Admission;
 pub use browsers::Browsers;
 pub(crate) use browsers::{OriginError, is_probe};
 use server::switch::Front;
-pub(crate) use version::{EtcdVersion, Likeness, version_route};
+pub(crate) use version::{EtcdProfile, EtcdVersion, version_route};
 
 /// The service of a client port.
 pub type ClientPort = Front<etcd::KvEndpoint>;
@@ -77,9 +77,9 @@ pub type ClientPort = Front<etcd::KvEndpoint>;
 /// allows the console to call the control port of `quorate demo`.
 ///
 /// Unknown gRPC methods get UNIMPLEMENTED, unknown paths a 404 that lists the existing ones.
-pub(crate) fn client_port(node: Node, overview: Overview, likeness: Likeness, is_demo: bool) -> ClientPort {
+pub(crate) fn client_port(node: Node, overview: Overview, profile: EtcdProfile, is_demo: bool) -> ClientPort {
     crate::telemetry::metrics::install();
-    let api = calls::Api::new(node, likeness);
+    let api = calls::Api::new(node, profile);
     let http = probes::router()
         .merge(rest::router())
         .merge(autopilot::router())

@@ -1,4 +1,4 @@
-//! What the known mistakes of the API do, see tests/planted.
+//! Deliberate bugs in the API, which the simulation must detect. See tests/planted.
 
 use std::time::Duration;
 

@@ -164,7 +164,7 @@ async fn unhealthy(api: &Api, serializable: bool, excluded: &[String]) -> Option
         }
     }
     let read = async {
-        // Otherwise the probe would fail on a node that was restarted without a quorum, and Kubernetes would restart it
+        // A serializable probe must pass on a node that was restarted without a quorum, or Kubernetes would restart it
         // again and again.
         if !serializable {
             let deadline = api.deadline();

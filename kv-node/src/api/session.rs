@@ -158,13 +158,13 @@ impl Session {
             return Ok(caller.clone());
         }
         let value = token.value.as_bytes();
-        let look = || {
+        let lookup = || {
             self.node()
                 .caller(value.strip_prefix(b"Bearer ").unwrap_or(value))
         };
-        let mut found = look();
+        let mut found = lookup();
         if found.is_err() && self.barrier().await.is_ok() {
-            found = look();
+            found = lookup();
         }
         let Some(caller) = found? else {
             return Ok(Caller::Anonymous);

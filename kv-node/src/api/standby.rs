@@ -32,7 +32,7 @@ use crate::{
     node::{Node, features::NOT_UPGRADED},
 };
 
-/// How long a request for changes waits for a new revision, and how often it looks. Changes of leases and users go with the next answer.
+/// How long a request for changes waits for a new revision, and how often it polls. Changes of leases and users go with the next answer.
 const CHANGES_WAIT: Duration = Duration::from_millis(250);
 const CHANGES_PAUSE: Duration = Duration::from_millis(25);
 

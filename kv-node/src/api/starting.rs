@@ -21,9 +21,9 @@ const STARTING: &str = "the node is starting, see /readyz";
 pub(super) enum Obstacle {
     /// Raft does not run yet.
     Starting,
-    /// It has found no leader.
+    /// The node has found no leader.
     NoLeader,
-    /// It has a leader, but has not caught up.
+    /// The node has a leader, but has not caught up.
     Behind,
 }
 

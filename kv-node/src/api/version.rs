@@ -16,7 +16,7 @@ pub enum EtcdVersion {
 }
 
 impl EtcdVersion {
-    /// Its parts must be plain numbers. Raise it only after matching what etcd's change log lists for clients.
+    /// The reported server version, whose parts must be plain numbers. Raise it only after matching what etcd's change log lists for clients.
     pub(crate) fn server(self) -> &'static str {
         match self {
             EtcdVersion::Earlier => "3.5.33",
@@ -45,9 +45,9 @@ impl EtcdVersion {
     }
 }
 
-/// What a node tells about itself in etcd's terms.
+/// The etcd version and feature gates that a node reports.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Likeness {
+pub(crate) struct EtcdProfile {
     pub(crate) version: EtcdVersion,
     /// etcd's feature `InitialCorruptCheck`.
     pub(crate) checks_at_start: bool,

@@ -1,4 +1,4 @@
-//! The flag that holds back new formats.
+//! `--compatible-with`, which restricts a node to the formats that an earlier release can read.
 
 use kv_process::settings::clean;
 

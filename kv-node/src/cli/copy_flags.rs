@@ -95,7 +95,7 @@ impl CopyFlags {
         let stops_encrypting = matches!(&self.encrypt_to[..], [only] if is_none(only));
         let keys = self.encrypt_to.iter().filter(|_| !stops_encrypting);
         let recipients = Recipients::parse(keys.map(String::as_str)).map_err(of("--encrypt-to"))?;
-        // This is what remains of "$ONE,$OTHER" if neither is set.
+        // A shell expands "$ONE,$OTHER" to a lone comma if neither variable is set.
         if recipients.is_empty() && self.encrypt_to.len() > 1 {
             return Err(ConfigError::Invalid(
                 "--encrypt-to",

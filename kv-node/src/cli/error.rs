@@ -22,7 +22,7 @@ pub enum ConfigError {
     Unsupported {
         /// The flag, without dashes.
         name: &'static str,
-        /// Its value.
+        /// The value of the flag.
         value: String,
         /// The reason, or what to do instead.
         why: &'static str,

@@ -11,9 +11,9 @@ use super::error::ConfigError;
 /// What happens if a flag has a value that is not in [`Flag::fine`].
 #[derive(Clone, Copy, Debug)]
 enum Unsupported {
-    /// It is accepted. The text says why it has no effect.
+    /// The value is accepted. The text says why it has no effect.
     NoEffect(&'static str),
-    /// It is rejected. The text says why, or what to do instead.
+    /// The value is rejected. The text says why, or what to do instead.
     Refused(&'static str),
 }
 

@@ -85,14 +85,14 @@ pub(super) fn founder_in(dir: &Path) -> Result<Option<Founder>, ConfigError> {
     }
     let unreadable = |error| ConfigError::Restored(Founder::file(dir), error);
     let founder = Founder::load(dir).map_err(unreadable)?;
-    match kv_wal::internals::incidents::exists(&dir.join(RESTORE_FILE)) {
-        true => Ok(founder),
-        // The node must not start without the data.
-        false if founder.is_some() && !DataDir::is_used(dir) => {
-            Err(unreadable(io::Error::other("the backup is missing")))
-        }
-        false => Ok(None),
+    if kv_wal::internals::incidents::exists(&dir.join(RESTORE_FILE)) {
+        return Ok(founder);
     }
+    // A restored member must not start without its data.
+    if founder.is_some() && !DataDir::is_used(dir) {
+        return Err(unreadable(io::Error::other("the backup is missing")));
+    }
+    Ok(None)
 }
 
 /// How a restored member describes itself. As in etcd, flags that describe the old cluster have no effect.

@@ -1,4 +1,4 @@
-//! Everything that flags say about a node.
+//! The internal configuration of a node, derived from its flags.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Known mistakes for the simulation to find, see tests/planted.
+//! The macro for deliberate bugs, which the simulation must detect. See tests/planted.
 
 /// Makes a mistake if it is enabled, see `quorate_planted::when`. Without the feature `planted`, this does nothing.
 macro_rules! planted {

@@ -1,4 +1,4 @@
-//! What the system allows this process in memory and CPU time, how much of it is used, and how its TCP fares.
+//! Reads the memory and CPU limits of this process, its usage of them, and TCP retransmission counts.
 
 use std::{
     fs,
@@ -24,11 +24,11 @@ pub struct Resources {
     pub memory_limit_bytes: Option<u64>,
     /// The scheduler's periods so far in which the process ran under a limit for CPU time.
     pub cpu_periods: u64,
-    /// Those in which it reached the limit.
+    /// The scheduler periods in which the process reached its CPU limit.
     pub throttled_periods: u64,
     /// The TCP segments that the machine or container has sent so far.
     pub sent_segments: u64,
-    /// Those that it had to send again.
+    /// The TCP segments that were retransmitted.
     pub resent_segments: u64,
 }
 

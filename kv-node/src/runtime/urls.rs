@@ -41,7 +41,7 @@ impl From<String> for Listen {
 }
 
 impl Listen {
-    /// Its URL, with or without TLS.
+    /// The URL of this address, with or without TLS.
     pub(crate) fn url(&self, tls: bool) -> String {
         let scheme = match (self.is_socket, tls) {
             (false, false) => "http",
@@ -52,7 +52,7 @@ impl Listen {
         format!("{scheme}://{}", self.address)
     }
 
-    /// Its URLs, one for each protocol.
+    /// The URLs of this address, one for each protocol.
     pub(crate) fn urls(&self) -> impl Iterator<Item = String> {
         let spoken = [(false, self.http), (true, self.https)];
         let spoken = spoken.into_iter().filter(|(_, is_spoken)| *is_spoken);

@@ -1,4 +1,4 @@
-//! The time of day, for tokens and for what people read. Nothing in consensus or in leases depends on it.
+//! The wall clock, for tokens and displayed times. Neither consensus nor leases depend on it.
 
 use std::{
     sync::Arc,

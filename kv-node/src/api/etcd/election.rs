@@ -171,7 +171,8 @@ fn observe(session: Session, queue: LockQueue) -> impl Stream<Item = Result<pb::
         reported: 0,
     };
     stream::unfold(Some(observer), move |observer| {
-        let (node, stop) = (node.clone(), node.stopping());
+        let node = node.clone();
+        let stop = node.stopping();
         async move {
             let mut observer = observer?;
             let seen = tokio::select! {

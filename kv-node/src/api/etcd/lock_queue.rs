@@ -33,7 +33,7 @@ pub(super) struct LockQueue {
 /// An entry in a queue.
 #[derive(Clone, Debug)]
 pub(super) struct QueueEntry {
-    /// Its key.
+    /// The participant's key.
     pub(super) key: Bytes,
     /// The revision at which the key was created. The lowest one is first in the queue.
     pub(super) revision: i64,

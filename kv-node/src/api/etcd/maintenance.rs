@@ -276,7 +276,7 @@ impl MaintenanceService {
         // A member that is joining may have learned only after the first check that authentication is enabled, and the backup contains
         // all users.
         session.allow(Asked::Admin).await?;
-        // It would look like a whole backup, and lack keys.
+        // A backup of a standby that is still being seeded would appear complete, but lack keys.
         if was_seeding || self.0.node().is_seeding() {
             return Err(ApiError::not_promoted());
         }

@@ -126,7 +126,7 @@ fn error_line(status: &Status) -> Vec<u8> {
     format!("{}\n", json!({ "error": error })).into_bytes()
 }
 
-/// The same error as from the gRPC services.
+/// The error that the gRPC services return for an oversized message.
 pub(super) fn too_large() -> Status {
     Status::resource_exhausted("grpc: received message larger than max")
 }

@@ -19,7 +19,7 @@ use tonic_prost::ProstEncoder;
 
 use super::{
     json::translate,
-    requests::{Requests, Trouble},
+    requests::{BodyFailure, Requests},
 };
 use crate::{
     api::{large_responses::ResponseBytes, server::memory::Reservation},
@@ -51,7 +51,7 @@ impl Services {
         method: &MethodDescriptor,
         caller: Caller,
         requests: Requests,
-        trouble: Trouble,
+        body_failure: BodyFailure,
     ) -> Result<Answers, Status> {
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
         let path = PathAndQuery::try_from(path).map_err(|error| Status::internal(error.to_string()))?;
@@ -63,8 +63,8 @@ impl Services {
         let request = Request::from_parts(caller.metadata, extensions, requests);
         let mut grpc = self.0.clone();
         let call = std::pin::pin!(grpc.streaming(request, path, Dynamic(method.output())));
-        match future::select(call, trouble).await {
-            Either::Left((answers, trouble)) => {
+        match future::select(call, body_failure).await {
+            Either::Left((answers, body_failure)) => {
                 let mut answers = answers?;
                 let reservation = answers.extensions_mut().remove().map(Extension);
                 let bytes = answers.extensions().get();
@@ -72,7 +72,7 @@ impl Services {
                     bytes: bytes.map_or(0, |ResponseBytes(bytes)| *bytes),
                     reservation,
                     messages: answers.into_inner(),
-                    trouble,
+                    body_failure,
                 })
             }
             Either::Right((status, _)) => Err(status),
@@ -86,7 +86,7 @@ pub(super) struct Answers {
     /// The memory that the service has reserved for a single response. It must be passed on to the port.
     pub(super) reservation: Option<Extension<Arc<Reservation>>>,
     messages: Streaming<DynamicMessage>,
-    trouble: Trouble,
+    body_failure: BodyFailure,
 }
 
 impl Answers {
@@ -101,7 +101,7 @@ impl Answers {
     /// See [`Services::call`].
     pub(super) async fn next(&mut self) -> Result<Option<DynamicMessage>, Status> {
         let message = std::pin::pin!(self.messages.message());
-        match future::select(message, &mut self.trouble).await {
+        match future::select(message, &mut self.body_failure).await {
             Either::Left((message, _)) => message,
             Either::Right((status, _)) => Err(status),
         }

@@ -34,7 +34,7 @@ use tonic::{Status, metadata::MetadataMap};
 
 use self::{
     call::{Caller, Services},
-    requests::{Limits, Requests, Trouble},
+    requests::{BodyFailure, Limits, Requests},
     routes::ROUTES,
 };
 use super::{
@@ -180,10 +180,10 @@ impl Gateway {
         &self,
         method: &MethodDescriptor,
         caller: Caller,
-        (requests, trouble): (Requests, Trouble),
+        (requests, body_failure): (Requests, BodyFailure),
     ) -> Result<Response, Status> {
         let source = caller.source;
-        let answers = self.services.call(method, caller, requests, trouble).await?;
+        let answers = self.services.call(method, caller, requests, body_failure).await?;
         if method.is_server_streaming() {
             answer::stream(answers).await
         } else {

@@ -19,10 +19,10 @@ use super::{
 pub(super) type Requests = BoxStream<'static, DynamicMessage>;
 
 /// Resolves to an error if the body is invalid; otherwise it never resolves.
-pub(super) type Trouble = BoxFuture<'static, Status>;
+pub(super) type BodyFailure = BoxFuture<'static, Status>;
 
 /// For a body with a single message.
-pub(super) fn one(message: DynamicMessage) -> (Requests, Trouble) {
+pub(super) fn one(message: DynamicMessage) -> (Requests, BodyFailure) {
     (
         stream::once(std::future::ready(message)).boxed(),
         std::future::pending().boxed(),
@@ -49,16 +49,16 @@ pub(super) async fn first(
 }
 
 /// For a body that is parsed while it arrives.
-pub(super) fn stream(body: Body, desc: MessageDescriptor, limits: Limits) -> (Requests, Trouble) {
+pub(super) fn stream(body: Body, desc: MessageDescriptor, limits: Limits) -> (Requests, BodyFailure) {
     let (report, reported) = oneshot::channel();
-    let trouble = async move {
+    let body_failure = async move {
         match reported.await {
             Ok(status) => status,
             Err(_) => std::future::pending().await,
         }
     };
     let source = BodyReader::new(body, desc, limits);
-    (source.messages(report).boxed(), trouble.boxed())
+    (source.messages(report).boxed(), body_failure.boxed())
 }
 
 struct BodyReader {

@@ -40,9 +40,9 @@ const MEDIUM_PART: usize = 4;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// A response that has not moved for this long can be aborted. A client may have to wait for this twice, at its own turn and
 /// at that of a client that does not read, and etcdctl gives up after 5 s.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// How often the request at the front looks for stalled responses.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often the request at the front of the queue checks for stalled responses.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The header with the time that is left until the deadline of a gRPC call.
 const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
@@ -65,7 +65,7 @@ impl Encoding {
     }
 }
 
-/// What a request needs for its response, and has got.
+/// The memory that a request needs for its response, and what it has reserved.
 pub(in crate::api) struct Claim {
     source: Source,
     connection: Option<SocketAddr>,
@@ -73,7 +73,7 @@ pub(in crate::api) struct Claim {
     encoding: Encoding,
     /// The size of the read, when it was last planned.
     bytes: usize,
-    /// How much of it is in memory at a time.
+    /// How many bytes of the read are in memory at a time.
     held_max: usize,
     reservation: Option<Reservation>,
 }
@@ -208,9 +208,9 @@ impl Admission {
 /// Memory, and the queue for it.
 struct Lane {
     bytes: usize,
-    room: Room,
+    pool: Room,
     freed: Arc<Notify>,
-    /// The room counts a response as half of its size at most, so that a slow client leaves memory for others. Responses
+    /// The pool counts a response as half of its size at most, so that a slow client leaves memory for others. Responses
     /// that are larger than that are built one at a time.
     oversized: Arc<Semaphore>,
     /// Connections from a balancer carry many clients.
@@ -224,7 +224,7 @@ impl Lane {
     fn new(bytes: usize, gauge: Gauge) -> Lane {
         Lane {
             bytes,
-            room: Room::new(bytes, PATIENCE),
+            pool: Room::new(bytes, STALL_TIMEOUT),
             freed: Arc::default(),
             oversized: Arc::new(Semaphore::new(1)),
             by_connection: Queues::default(),
@@ -240,7 +240,7 @@ impl Lane {
 
     fn place(&self, claim: &Claim) -> Option<Place> {
         let peer = claim.source.host().peer;
-        self.room
+        self.pool
             .place(peer.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)), claim.cost())
     }
 
@@ -265,8 +265,8 @@ impl Lane {
             if let Some(place) = self.place(claim) {
                 return Reservation::new(place, exclusive, self.freed.clone());
             }
-            // Nothing announces that a response has stalled.
-            let _ = timeout(LOOK_INTERVAL, self.freed.notified()).await;
+            // Poll, because no event signals that a response has stalled.
+            let _ = timeout(STALL_CHECK_INTERVAL, self.freed.notified()).await;
         }
     }
 }

@@ -84,7 +84,9 @@ struct MethodCounters {
 impl MethodCounters {
     fn new(method: Method, durations: Option<Histogram>) -> MethodCounters {
         let requests = Requests::of(method);
-        let (service, method, kind) = (method.service(), method.name(), method.kind().name());
+        let service = method.service();
+        let kind = method.kind().name();
+        let method = method.name();
         let started = counter!(
             "grpc_server_started_total",
             "grpc_method" => method, "grpc_service" => service, "grpc_type" => kind

@@ -21,7 +21,7 @@ mod methods;
 mod process;
 mod watch;
 
-use crate::{api::version::Likeness, node::Node, telemetry::metrics as process_metrics};
+use crate::{api::version::EtcdProfile, node::Node, telemetry::metrics as process_metrics};
 use alarms::Alarms;
 use gauges::Gauges;
 use methods::Methods;
@@ -49,7 +49,7 @@ pub(super) struct Metrics {
 
 impl Metrics {
     /// Registers all metrics with the value zero.
-    pub(super) fn new(node: &Node, likeness: Likeness) -> Metrics {
+    pub(super) fn new(node: &Node, profile: EtcdProfile) -> Metrics {
         // Histograms are metrics of the process, which merges their samples regularly.
         let durations: Vec<_> = Method::ALL.iter().copied().map(process_metrics::calls).collect();
         let recorder = Arc::new(PrometheusBuilder::new().build_recorder());
@@ -61,7 +61,7 @@ impl Metrics {
             );
             let id = format!("{:x}", node.identity().member_id);
             gauge!("etcd_server_id", "server_id" => id).set(1.0);
-            show(likeness);
+            show(profile);
             gauge!("quorate_version", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
             let start = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             gauge!("process_start_time_seconds").set(start.as_secs_f64());
@@ -118,13 +118,13 @@ impl Drop for InFlight<'_> {
 }
 
 /// Registers etcd's version and feature gates.
-fn show(likeness: Likeness) {
-    gauge!("etcd_server_version", "server_version" => likeness.version.server()).set(1.0);
-    gauge!("etcd_cluster_version", "cluster_version" => likeness.version.minor()).set(1.0);
+fn show(profile: EtcdProfile) {
+    gauge!("etcd_server_version", "server_version" => profile.version.server()).set(1.0);
+    gauge!("etcd_cluster_version", "cluster_version" => profile.version.minor()).set(1.0);
     for (name, stage, is_on) in [
         ("CompactHashCheck", "ALPHA", false),
         ("FastLeaseKeepAlive", "BETA", true),
-        ("InitialCorruptCheck", "ALPHA", likeness.checks_at_start),
+        ("InitialCorruptCheck", "ALPHA", profile.checks_at_start),
         ("LeaseCheckpoint", "ALPHA", false),
         ("LeaseCheckpointPersist", "ALPHA", false),
         ("PriorityRequest", "ALPHA", false),

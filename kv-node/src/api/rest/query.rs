@@ -23,7 +23,7 @@ pub(super) struct Query {
     pub(super) consistency: Option<Consistency>,
     /// `rev`, `at`, `until`, `revision` or `to`, if it is a revision: 1 or more.
     pub(super) rev: Option<i64>,
-    /// The same if it is a time, until [`Query::with_revision`] has looked it up.
+    /// The parameter of `rev` if it is a time, until [`Query::with_revision`] has resolved it.
     time: Option<When>,
     /// `since`, `keys` and `values`, for the history.
     pub(super) since: Option<When>,

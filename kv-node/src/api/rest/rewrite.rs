@@ -233,7 +233,8 @@ async fn import(session: &Session, uri: &Uri, body: Body) -> Result<Report, Prob
     };
     let rewrite = session.scan(parse).await.inspect_err(|problem| {
         session.account().log("import", None, |line| {
-            (line.outcome, line.error) = ("refused", Some(problem.name()))
+            line.outcome = "refused";
+            line.error = Some(problem.name());
         });
     })?;
     in_turn(session, &rewrite, &options).await

@@ -10,11 +10,11 @@ use super::{error::RewriteError, select::Candidate};
 #[derive(Debug)]
 pub(super) enum Guard {
     None,
-    /// It has not been written.
+    /// The key has not been written since the rewrite was planned.
     Revision,
-    /// It has this value and this lease.
+    /// The key has this value and this lease.
     Value(KeyValue),
-    /// It has a lease, like any key that appears next to it.
+    /// The key has a lease, as does any key that appears next to it.
     Leased,
 }
 
@@ -69,7 +69,7 @@ impl Draft {
         }: &Candidate<'_>,
         guard: Guard,
     ) -> Result<(), RewriteError> {
-        // Also without a comparison. A record is larger than its put, and a standby must fit those of a revision into its log.
+        // Count the key even without a comparison: a record is larger than its put, and a standby must fit a revision's records into its log.
         self.count(key.len())?;
         let targets = match guard {
             Guard::None => return Ok(()),

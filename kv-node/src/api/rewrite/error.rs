@@ -1,4 +1,4 @@
-//! Why a rewrite has changed nothing.
+//! Errors of a rewrite, none of which has changed any key.
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -19,7 +19,7 @@ pub(super) enum RewriteError {
         at: i64,
         is_since_undone: bool,
     },
-    /// The same undo has written a key at the revision `at`.
+    /// An earlier run of this undo has written a key at the revision `at`.
     Repeated {
         key: Bytes,
         at: i64,

@@ -90,7 +90,7 @@ fn find_parts(store: &Store, revision: i64, from: i64) -> Result<(i64, Option<i6
                 .map(|one| one.revision),
         );
     }
-    // Afterwards, because compacted parts would only be missing.
+    // Check for compaction after the search, which silently misses compacted parts.
     match store.compacted() {
         oldest if oldest >= first => Err(RewriteError::Compacted { oldest }),
         _ => Ok((found.first().copied().unwrap_or(revision), found.get(1).copied())),

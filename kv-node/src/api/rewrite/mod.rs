@@ -68,7 +68,8 @@ pub(super) async fn run(session: &Session, rewrite: &Rewrite, options: &Options)
                 .await
             {
                 Ok((revision, Response::Txn { succeeded: true, .. })) => {
-                    (report.revision, report.applied) = (revision, true)
+                    report.revision = revision;
+                    report.applied = true;
                 }
                 Ok((_, Response::Txn { .. })) | Err(ApiError::Refused(Error::LeaseNotFound))
                     if Instant::now() < deadline =>

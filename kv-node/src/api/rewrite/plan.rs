@@ -1,4 +1,4 @@
-//! Decides what becomes of each key of a rewrite.
+//! Determines the target state of each key of a rewrite.
 
 use bytes::Bytes;
 use kv_core::{Caller, Command, Error, KeyValue, Put, Revision, internals::Trail};
@@ -69,7 +69,7 @@ fn guarded_range(rewrite: &Rewrite) -> Option<(Bytes, Bytes)> {
 /// What a key should be.
 #[derive(Debug)]
 enum Target {
-    /// It is what it should be, without a look at its value.
+    /// The key is already in its target state, so its value need not be read.
     Same,
     Absent,
     /// The lease of its earlier value has ended, and would have taken the key with it. A lock whose holder is gone must not return.
@@ -78,7 +78,7 @@ enum Target {
         value: Bytes,
         lease: i64,
     },
-    /// It has a lease, so no file knows it, and pruning leaves it alone.
+    /// The key has a lease, so no imported file contains it, and pruning skips it.
     Spared,
 }
 

@@ -1,4 +1,4 @@
-//! What a rewrite tells its caller, and how a change of a value is shown there and in the history.
+//! Builds the report of a rewrite, and the value diffs for reports and the history.
 
 use bytes::Bytes;
 use kv_core::Revision;
@@ -38,7 +38,7 @@ pub(super) struct Listed {
 #[derive(Debug)]
 pub(super) struct Reporter {
     report: Report,
-    /// Those with a later change. They come first, because they are what the user has to decide on.
+    /// Keys with a later change. The report lists them first, because the user has to decide on them.
     contested: Vec<Listed>,
     others: Vec<Listed>,
     others_max: usize,

@@ -1,4 +1,4 @@
-//! What a caller asks of a rewrite.
+//! The parameters of an undo, revert or import.
 
 use bytes::Bytes;
 use kv_core::internals::Selector;
@@ -10,7 +10,7 @@ use super::error::quoted;
 pub(in crate::api) enum Rewrite {
     /// The keys of this revision become what they were before it.
     Undo { revision: i64, later: Later },
-    /// These keys become what they were at a revision.
+    /// The selected keys return to their state at a revision.
     Revert { keys: Selector, to: i64 },
     /// The keys get these values. Other keys of `pruned` are deleted, unless they have a lease.
     Import {
@@ -33,7 +33,7 @@ pub(in crate::api) enum Later {
 }
 
 impl Rewrite {
-    /// Its name in the audit log and the history.
+    /// The name of the operation in the audit log and the history.
     pub(super) fn action(&self) -> &'static str {
         match self {
             Rewrite::Undo { .. } => "undo",
@@ -68,7 +68,7 @@ pub(in crate::api) struct Options {
     pub(in crate::api) previewed: Option<i64>,
     /// How many keys the report lists, besides those with a later change.
     pub(in crate::api) listed: usize,
-    /// The same for all parts of one rewrite, see [`kv_proto::history::Mark::part_of`].
+    /// Identifies the rewrite that this part belongs to, see [`kv_proto::history::Mark::part_of`].
     pub(in crate::api) part_of: Option<i64>,
     /// The revision that the mark names, if the undo of one part stands for that of all.
     pub(in crate::api) undone: Option<i64>,

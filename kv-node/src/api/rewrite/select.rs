@@ -68,7 +68,7 @@ impl Selecting<'_> {
                 self.import(entries, pruned.as_ref(), &mut selection)?
             }
         }
-        // Afterwards, because a compacted value looks like one that did not exist.
+        // Check for compaction after selecting, because a compacted value is indistinguishable from one that did not exist.
         self.check_revision(self.oldest_needed(rewrite))?;
         if selection.is_full && self.part.is_none() {
             Err(RewriteError::TooLarge)
@@ -227,7 +227,8 @@ impl Selecting<'_> {
             .filter(|_| selection.bytes > bytes_max)
         {
             Some(last) => {
-                (selection.next, selection.is_full) = (Some(separator(&last.key, &candidate.key)), true)
+                selection.next = Some(separator(&last.key, &candidate.key));
+                selection.is_full = true;
             }
             None => selection.candidates.push(candidate),
         }

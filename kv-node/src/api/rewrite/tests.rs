@@ -1,4 +1,4 @@
-//! Laws of rewrites, on a store in memory.
+//! Property tests of rewrites, on an in-memory store.
 
 use std::collections::BTreeMap;
 
@@ -171,7 +171,8 @@ proptest! {
         let store = store_after(commands);
         let now = store.revision();
         let to = 1 + to.index(now as usize) as i64;
-        let (before, mut expected) = (keys_at(&store, now), keys_at(&store, now));
+        let before = keys_at(&store, now);
+        let mut expected = keys_at(&store, now);
         expected.retain(|key, _| !key.starts_with(b"a"));
         for (key, was) in keys_at(&store, to).into_iter().filter(|(key, _)| key.starts_with(b"a")) {
             let has_ended = was.1 != 0 && store.with_state(|state| state.lease(was.1).is_none());

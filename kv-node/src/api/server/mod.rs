@@ -74,8 +74,8 @@ const WINDOW_BYTES: u32 = 64 << 10;
 
 /// Messages up to this size do not count towards the memory limit. Each request has at most one.
 pub(crate) const SMALL_BYTES: usize = 32 << 10;
-/// Data that has not moved for this long can be dropped to make room.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// Data that has made no progress for this long can be dropped to free memory.
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Limits shared by all ports of one kind.
 #[derive(Clone, Debug)]
@@ -97,7 +97,7 @@ impl Bounds {
         Bounds {
             clients: Clients::new(files.clamp(1, CONNECTIONS_MAX), REQUESTS_MAX),
             window_bytes: WINDOW_BYTES,
-            memory: Room::new(memory::for_messages(), PATIENCE),
+            memory: Room::new(memory::for_messages(), STALL_TIMEOUT),
             traffic: |_| Some(Traffic::get()),
         }
     }
@@ -114,7 +114,7 @@ impl Bounds {
         Bounds {
             clients: Clients::new(PROBE_CONNECTIONS_MAX, PROBE_CONNECTIONS_MAX),
             window_bytes: WINDOW_BYTES,
-            memory: Room::new(memory::for_messages(), PATIENCE),
+            memory: Room::new(memory::for_messages(), STALL_TIMEOUT),
             traffic: |_| None,
         }
     }
@@ -125,7 +125,7 @@ impl Bounds {
         Bounds {
             clients: Clients::new(MEMBER_CONNECTIONS_MAX, MEMBER_REQUESTS_MAX),
             window_bytes: MEMBER_WINDOW_BYTES,
-            memory: Room::new(memory::for_messages(), PATIENCE),
+            memory: Room::new(memory::for_messages(), STALL_TIMEOUT),
             traffic: |headers| Traffic::with_member(member_of(headers)?),
         }
     }

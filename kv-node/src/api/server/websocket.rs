@@ -213,10 +213,10 @@ impl AsyncRead for Counted<'_> {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
         let bytes = buffer.filled().len() - before;
-        Poll::Ready(match self.received.lock().add(bytes, self.client, self.memory) {
-            true => Ok(()),
-            false => Err(io::ErrorKind::OutOfMemory.into()),
-        })
+        if !self.received.lock().add(bytes, self.client, self.memory) {
+            return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
+        }
+        Poll::Ready(Ok(()))
     }
 }
 

@@ -191,7 +191,7 @@ fn merged<'a>(map: &'a [(Node, Node)], is_merged: bool, all: &mut Vec<Entry<'a>>
         let entry = Entry {
             key: match &key.value {
                 Value::Text(key) if is_name(key.trim()) => key.trim().to_ascii_lowercase(),
-                // It may be anything, such as a password.
+                // Never quote a malformed key: it may be a secret, such as a password.
                 _ => format!("the key in line {}", key.referenced.line()),
             },
             line: key.referenced.line(),
@@ -260,7 +260,7 @@ impl Reader<'_> {
                 self.once_ignored
                     .extend(entry.was_ignored.then(|| name.to_owned()));
             }
-            // It may restrict who can connect.
+            // An unknown key in this section may restrict who can connect, so ignoring it is unsafe.
             None if prefix.is_some() && !entry.is_empty() && !OBSOLETE.contains(&&*entry.key) => {
                 return Err(Problem::Unsupported(entry.key.clone()));
             }

@@ -64,13 +64,11 @@ pub enum SurvivorError {
 /// The state of a stopped member.
 #[derive(Debug, Clone)]
 pub(super) struct Survivor {
-    /// Its data directory.
+    /// The member's data directory.
     pub(super) path: PathBuf,
     /// The member's name.
     pub(super) name: String,
-    /// Its ID.
     pub(super) node_id: u64,
-    /// Its cluster.
     pub(super) cluster_id: u64,
     /// The highest term in which it voted or followed.
     pub(super) term: u64,
@@ -93,7 +91,7 @@ pub(super) struct Survivor {
 /// A locked data directory, so that no node can start on it.
 pub(super) struct Opened {
     pub(super) survivor: Survivor,
-    /// Its store, with every entry of its log applied.
+    /// The survivor's store, with every entry of its log applied.
     pub(super) data: Attempt,
     _site: Site,
 }
@@ -131,7 +129,7 @@ impl Opened {
         }
         let (data, vote) = read(path, &site)?;
         let last = position(&data.point.last_applied.ok_or(SurvivorError::Empty)?);
-        // It takes effect as soon as it is in the log, before it is committed.
+        // A membership takes effect as soon as it is in the log, before it is committed.
         let membership = data.point.membership.membership();
         if membership.voter_ids().next().is_none() {
             return Err(SurvivorError::NoMembership);

@@ -1,4 +1,4 @@
-//! Opens the log, and mends it if it is damaged.
+//! Opens the log, and repairs it if it is damaged.
 //!
 //! A node can do without entries that its store has applied, as after a purge. It cannot do without its vote or any other
 //! entry, because other members count on them. If the damage may hide one of those, the log is left as it is, and the member
@@ -34,9 +34,9 @@ use crate::{
 /// Bytes of the store that are verified at a time.
 const VERIFIED_BYTES: u64 = 16 << 20;
 
-/// Why a log was not mended.
+/// Why a log was not repaired.
 #[derive(Debug, thiserror::Error)]
-enum Unmended {
+enum RepairError {
     #[error(transparent)]
     Loss(#[from] Loss),
     #[error("the store is damaged or incomplete as well")]
@@ -46,10 +46,10 @@ enum Unmended {
     Failed(#[from] StorageError),
 }
 
-impl From<StoreFault> for Unmended {
-    fn from(fault: StoreFault) -> Unmended {
+impl From<StoreFault> for RepairError {
+    fn from(fault: StoreFault) -> RepairError {
         match fault {
-            StoreFault::Damaged(_) => Unmended::StoreDamaged,
+            StoreFault::Damaged(_) => RepairError::StoreDamaged,
             StoreFault::NoSpace { .. } => StorageError::LogDisk(io::ErrorKind::StorageFull.into()).into(),
             fault => StorageError::LogDisk(io::Error::other(fault)).into(),
         }
@@ -57,7 +57,7 @@ impl From<StoreFault> for Unmended {
 }
 
 impl RunError {
-    /// Whether the member may have lost a promise, so that only a new member can take its place.
+    /// Whether the member may have lost a vote or an acknowledged entry, so that only a new member can take its place.
     pub(super) fn ends_membership(&self) -> bool {
         matches!(
             self,
@@ -77,13 +77,13 @@ impl Running {
             opened => return Ok(opened?),
         };
         self.progress.send_replace("repairing the log".to_owned());
-        let mended = spawn_blocking({
+        let repaired = spawn_blocking({
             let dir = self.settings.data_dir.clone();
             let identity = identity.clone();
             let open_store = env.store.clone();
-            move || mend(&dir, &identity, &open_store)
+            move || repair_log(&dir, &identity, &open_store)
         });
-        match mended.await? {
+        match repaired.await? {
             Ok(()) => {
                 self.last_error.note(
                     "the log was damaged, and has been repaired".to_owned(),
@@ -92,10 +92,10 @@ impl Running {
                 Ok(open()?)
             }
             // The environment keeps the log elsewhere.
-            Err(Unmended::Failed(StorageError::Log(OpenError::Missing))) => {
+            Err(RepairError::Failed(StorageError::Log(OpenError::Missing))) => {
                 Err(StorageError::Log(error).into())
             }
-            Err(Unmended::Failed(failure)) => {
+            Err(RepairError::Failed(failure)) => {
                 tracing::error!(
                     "the log is damaged, and its repair has failed: start again, or run `quorate salvage`"
                 );
@@ -135,7 +135,7 @@ fn may_be_damage(error: &OpenError) -> bool {
     }
 }
 
-fn mend(data_dir: &Path, identity: &Identity, open_store: &OpenStore) -> Result<(), Unmended> {
+fn repair_log(data_dir: &Path, identity: &Identity, open_store: &OpenStore) -> Result<(), RepairError> {
     let dir = data_dir.join(log_dir::LOG);
     let log = salvage_of(&dir, identity.node_id).map_err(StorageError::Log)?;
     let disk = RealDisk::new(&dir).map_err(StorageError::LogDisk)?;
@@ -150,12 +150,12 @@ fn mend(data_dir: &Path, identity: &Identity, open_store: &OpenStore) -> Result<
     for damage in &log.damage {
         tracing::error!("damage in the log: {damage}");
     }
-    let cluster_id = identity.cluster_id.ok_or(Unmended::StoreDamaged)?;
+    let cluster_id = identity.cluster_id.ok_or(RepairError::StoreDamaged)?;
     let store = open_store(&data_dir.join("store"), cluster_id)?;
     let point = RaftPoint::of(&store).map_err(StorageError::Format)?;
     let applied = point.last_applied.as_ref().map(position);
     if store.damage().is_some() || applied.map(|at| at.index) < log.purged.map(|at| at.index) {
-        return Err(Unmended::StoreDamaged);
+        return Err(RepairError::StoreDamaged);
     }
     let rewrite = log.plan(applied, spare_vote(&log, &point, identity)?)?;
     verify_and_sync(&store)?;

@@ -65,7 +65,7 @@ async fn run_with_restarts(
                 tracing::warn!("waiting for disk space: {}", with_causes(&error));
                 service_manager::wait();
                 tokio::select! {
-                    () = tokio::time::sleep(ROOM_RETRY) => {}
+                    () = tokio::time::sleep(DISK_FULL_RETRY) => {}
                     () = shutdown.as_mut() => return Ok(()),
                 }
             }
@@ -79,7 +79,7 @@ async fn run_with_restarts(
 const STOP_WITHIN: Duration = Duration::from_secs(25);
 
 /// How often a node whose disk was full tries to start again.
-const ROOM_RETRY: Duration = Duration::from_secs(1);
+const DISK_FULL_RETRY: Duration = Duration::from_secs(1);
 
 /// Why a node stopped without an error.
 enum Ended {
@@ -147,8 +147,8 @@ async fn run_started(
     if failure.is_none() && running.settings.leave_on_terminate {
         running.leave(&node).await;
     }
-    let trouble = node.store().trouble();
-    let damage = trouble
+    let store_fault = node.store().trouble();
+    let damage = store_fault
         .clone()
         .filter(|fault| failure.is_some() && matches!(fault, StoreFault::Damaged(_)));
     let wants_restart = node.inner.restart.get().is_some();
@@ -166,7 +166,7 @@ async fn run_started(
     if let Some(fault) = damage {
         return Ok(Ended::Damaged(fault));
     }
-    match (failure, trouble) {
+    match (failure, store_fault) {
         (None, _) => Ok(Ended::Asked),
         (Some(why), _) if wants_restart => Ok(Ended::ToStartAgain(why)),
         (Some(_), _) if is_rolled_back => Ok(Ended::ToStartAgain("it is an older copy".to_owned())),

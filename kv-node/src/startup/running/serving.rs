@@ -267,11 +267,11 @@ impl Running {
             node,
             copies::remember_members(inner.raft.clone(), network, self.local.clone()),
         );
-        let likeness = api::Likeness {
+        let profile = api::EtcdProfile {
             version: self.settings.etcd_version,
             checks_at_start: checks.at_start,
         };
-        let service = api::client_port(node.clone(), overview, likeness, faults.is_some());
+        let service = api::client_port(node.clone(), overview, profile, faults.is_some());
         self.admission.start(node.clone(), service.clone());
         self.background(
             node,

@@ -65,7 +65,10 @@ impl Running {
         }
         tracing::info!("this node has left its cluster");
         node.inner.read_index.note_removal();
-        self.note(|identity| (identity.removed, identity.left) = (true, true));
+        self.note(|identity| {
+            identity.removed = true;
+            identity.left = true;
+        });
         true
     }
 

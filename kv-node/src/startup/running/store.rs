@@ -1,11 +1,11 @@
 //! Opens the store, and decides what becomes of a damaged one. It may be the last copy, so it stays where it is until its replacement
 //! is certain.
 //!
-//! | the store | the start |
+//! | damaged store | what startup does |
 //! | --- | --- |
-//! | knows all its keys | goes on, and the running node repairs it |
-//! | does so, but the last run has given up on it | tries once to repair or replace it, and goes on in any case |
-//! | does not | gets them from peers, or replaces it. Until one of these works, it waits; without peers, it fails |
+//! | all keys are known | continues, and the running node repairs it |
+//! | all keys are known, but the last run gave up the repair | tries once to repair or replace it, and continues in any case |
+//! | some keys are unknown | fetches them from peers, or replaces the store. Until one of these works, it waits; without peers, it fails |
 
 use std::{path::PathBuf, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Why a salvage has no result.
+//! Errors of `quorate salvage`.
 
 use std::{io, path::PathBuf};
 

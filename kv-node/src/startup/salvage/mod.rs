@@ -5,7 +5,7 @@
 //! | `site` | finds and locks the stores and the log |
 //! | `attempt` | applies the log to one state of a store |
 //! | `search` | chooses the attempt that loses least |
-//! | `auth` | keeps a backup closed whose users are in doubt |
+//! | `auth` | enables authentication in the backup if damage may have hidden that it was enabled |
 //! | `report` | tells people and scripts what is lost |
 //!
 //! `kv_store::internals::salvage` reads the stores, and decides which keys can be trusted.

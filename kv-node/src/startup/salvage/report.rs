@@ -1,4 +1,4 @@
-//! What a salvage prints.
+//! The report of `quorate salvage`, as text or JSON.
 
 use std::{fmt, io, path::Path};
 
@@ -14,7 +14,7 @@ use serde::{Serialize, Serializer};
 
 use super::attempt::Attempt;
 
-/// Its fields are those of `-w json`.
+/// The result of a salvage. The serialized fields are the output of `-w json`.
 #[derive(Serialize)]
 pub(super) struct Report<'a> {
     #[serde(skip)]

@@ -1,4 +1,4 @@
-//! Tries the states of all stores, and the log alone, until one is whole. Otherwise the one that lacks the fewest writes wins.
+//! Tries the states of all stores, and the log alone, until one is complete. If none is, selects the one that lacks the fewest writes.
 
 use std::{cmp::Reverse, path::Path};
 
@@ -21,7 +21,7 @@ struct Search<'a> {
     failures: Vec<String>,
 }
 
-/// The best that can be made of a site.
+/// The best state that can be recovered from a site.
 pub(crate) fn best(
     site: &Site,
     log: Option<&Salvaged>,
@@ -62,7 +62,7 @@ fn search(
         let known = remains.candidates.len();
         for store in &site.stores {
             progress.say(format_args!("Looking for indexes in {}", store.display()));
-            search.look(store, copies, &mut remains)?;
+            search.add_candidates(store, copies, &mut remains)?;
         }
         let mut new: Vec<_> = remains.candidates[known..]
             .iter()
@@ -73,7 +73,7 @@ fn search(
             search.attempt(Some(candidate), progress)?;
         }
     }
-    // Whoever names a store does not want another cluster's log in its place.
+    // An operator who names a store does not want another cluster's log in its place.
     if !(site.is_store && remains.candidates.iter().any(|found| search.is_foreign(found))) {
         search.attempt(None, progress)?;
     }
@@ -110,7 +110,12 @@ impl Search<'_> {
     }
 
     /// Adds the candidates of a store, and notes how far it had come.
-    fn look(&mut self, store: &Path, copies: usize, remains: &mut Remains) -> Result<(), SalvageError> {
+    fn add_candidates(
+        &mut self,
+        store: &Path,
+        copies: usize,
+        remains: &mut Remains,
+    ) -> Result<(), SalvageError> {
         let durable_index = remains.search(store, copies, self.context.scratch)?;
         let own = || {
             remains

@@ -1,4 +1,4 @@
-//! Finds the stores and the log, and keeps nodes away from them without creating a file.
+//! Finds the stores and the log, and locks them against nodes without creating a file.
 
 use std::{
     cmp::Reverse,
