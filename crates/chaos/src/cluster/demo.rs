@@ -14,7 +14,6 @@ use super::demo_child::{Child, DemoNode, running};
 use super::guest_list;
 use super::node::{Body, Node, Own, State, status_client};
 use super::own::this_program;
-use crate::finding::Obstacle;
 
 /// Pause between two checks whether the demo still runs.
 const END_POLL: Duration = Duration::from_millis(200);
