@@ -14,6 +14,7 @@
 //! | `serving` | the APIs and background tasks |
 //! | `stopping` | leaving the cluster and stopping |
 //! | `store` | opens the store, also a damaged one |
+//! | `tasks` | spawns named background tasks, and logs those that end early |
 
 use std::{
     sync::{Arc, OnceLock},
@@ -42,6 +43,7 @@ mod service_manager;
 mod serving;
 mod stopping;
 mod store;
+mod tasks;
 
 use crate::{
     api::{
@@ -79,7 +81,7 @@ use crate::{
 };
 use consensus::Parts;
 pub use error::RunError;
-use serving::Around;
+use serving::Dependencies;
 
 /// A node whose store is stopped by damage again within this time exits, so that a failing disk does not hide behind restarts. One
 /// that could not replace its store waits as long before it tries again.
@@ -159,7 +161,7 @@ fn open_audit(settings: &Settings) -> Result<Option<Audit>, RunError> {
     settings.audit.as_ref().map(open).transpose()
 }
 
-/// An operator who asks for a way back must learn that there is none.
+/// Rejects `--compatible-with` if the data already has a format that the named release cannot read.
 fn check_format(settings: &Settings, store: &Store) -> Result<(), ConfigError> {
     let found = kv_store::internals::format(store);
     let has_charter = RaftPoint::of(store).is_ok_and(|point| !point.charter.is_empty());
@@ -390,7 +392,7 @@ impl Running {
         .with_history(self.history.clone());
         let opened = self.open_store(&env, &wal, &network, &client).await?;
         let store = opened.store;
-        let patience = if opened.is_replacement_failed {
+        let repair_timeout = if opened.is_replacement_failed {
             REPAIR_INTERVAL_MIN
         } else {
             election * REPAIR_ELECTIONS
@@ -415,19 +417,19 @@ impl Running {
         };
         let node = self.start_raft(ids, parts).await?;
         self.found(&node, &start).await?;
-        let around = Around {
+        let deps = Dependencies {
             network,
             client,
             survey,
             free_bytes: env.free_bytes,
             unix_time: env.unix_time,
-            patience,
+            repair_timeout,
             #[cfg(feature = "faults")]
             faults: env.faults.map(|faults| faults.router()),
             #[cfg(not(feature = "faults"))]
             faults: None,
         };
-        self.serve(&node, around, identity.joining);
+        self.serve(&node, &deps, identity.joining);
         Ok(node)
     }
 }

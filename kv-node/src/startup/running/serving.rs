@@ -1,12 +1,13 @@
-//! Starts the APIs and the background tasks.
+//! Starts the APIs and the background tasks, layer by layer.
+//!
+//! The simulation is deterministic, so a change in the order in which tasks are spawned changes what each seed tests.
 
 use std::{sync::Arc, time::Duration};
 
 use axum::Router;
-use futures::future::BoxFuture;
 use kv_process::panics::contained;
 
-use super::{Running, opening, rolled_back, service_manager};
+use super::{Running, opening, rolled_back, service_manager, tasks};
 use crate::{
     api::{self, server::switch::Front},
     cluster::{
@@ -19,13 +20,11 @@ use crate::{
     consensus::{
         peer::{network::Network, service::PeerService},
         raft::{
-            Raft, closing, elections,
-            heartbeats::Answerer,
-            leader_changes,
-            snapshot_transfer::{receive::Arrivals, writes::Writes},
+            closing, elections, heartbeats::Answerer, leader_changes, snapshot_transfer::receive::Arrivals,
         },
     },
     data_dir::quota::FreeBytes,
+    format::types::Member,
     node::{
         Ids, Node, archiver,
         maintenance::{
@@ -35,46 +34,65 @@ use crate::{
         replication,
     },
     overview::{self, Machine, Overview},
-    runtime::{
-        blocking::{block_in_place, on_own_thread},
-        wall_clock::UnixClock,
-    },
+    runtime::{blocking::block_in_place, wall_clock::UnixClock},
 };
 
 /// What the APIs and background tasks need besides the [`Node`].
-pub(super) struct Around {
+pub(super) struct Dependencies {
     pub(super) network: Network,
     pub(super) client: ControlClient,
     pub(super) survey: LogSurvey,
     pub(super) free_bytes: FreeBytes,
     pub(super) unix_time: UnixClock,
-    /// See [`Repairer::patience`].
-    pub(super) patience: Duration,
+    /// How long the [`Repairer`] may make no progress before the store is replaced.
+    pub(super) repair_timeout: Duration,
     /// The route that injects faults, on a node of the demo.
     pub(super) faults: Option<Router>,
 }
 
 impl Running {
     /// Starts to serve peers and clients, and starts the background tasks.
-    pub(super) fn serve(&self, node: &Node, around: Around, join: bool) {
-        let Around {
-            network,
-            client,
-            survey,
-            free_bytes,
-            unix_time,
-            patience,
-            faults,
-        } = around;
-        let machine = self.machine(free_bytes.clone());
-        let overview = Overview::new(node.clone(), network.clone(), client.clone(), machine);
+    pub(super) fn serve(&self, node: &Node, deps: &Dependencies, join: bool) {
+        let machine = self.machine(deps.free_bytes.clone());
+        let overview = Overview::new(node.clone(), deps.network.clone(), deps.client.clone(), machine);
+        self.serve_peers(node, deps, &overview);
+        let member = self.local.lock().seen().member;
+        let client_urls = member.client_urls.clone();
+        self.announce(node, deps, member, join);
+        self.start_elections_and_autopilot(node);
+        self.start_store_maintenance(node, deps);
+        self.start_copies(node, deps);
+        self.start_corruption_checks(node, deps);
+        self.start_space_reclamation(node, deps);
+        self.start_cluster_tasks(node, deps);
+        self.start_observers(node, deps, &overview);
+        self.serve_clients(node, deps, overview, client_urls);
+        let Ids {
+            cluster_id,
+            member_id,
+        } = node.inner.ids;
+        tracing::info!(
+            cluster_id = format!("{cluster_id:x}"),
+            member_id = format!("{member_id:x}"),
+            name = self.settings.name,
+            clients = self.settings.client_urls.join(","),
+            "serving"
+        );
+    }
+
+    /// Installs the Raft service and the control calls on the peer port.
+    fn serve_peers(&self, node: &Node, deps: &Dependencies, overview: &Overview) {
         let inner = &node.inner;
         let Ids {
             cluster_id,
             member_id,
         } = inner.ids;
         let heartbeats = Answerer::new(inner.raft.clone(), inner.wal.clone());
-        self.background(node, self.fail_if_rolled_back(node, heartbeats.clone()));
+        tasks::spawn_finite(
+            node,
+            "rollback-detection",
+            self.fail_if_rolled_back(node, heartbeats.clone()),
+        );
         let peer = PeerService {
             raft: inner.raft.clone(),
             store: inner.store.clone(),
@@ -83,47 +101,57 @@ impl Running {
             read_index: inner.read_index.clone(),
             heard: inner.heard.clone(),
             space: inner.space.clone(),
-            promises: network.promises().clone(),
+            promises: deps.network.promises().clone(),
             peer_logs: inner.peer_logs.clone(),
             heartbeats,
             arrivals: Arrivals::default(),
-            transfers: network.transfers().clone(),
+            transfers: deps.network.transfers().clone(),
             instruments: inner.instruments.clone(),
             appending: Default::default(),
             stop: closing::token(&inner.raft),
         };
         let calls = self.control.add_to(Calls::when_up());
         let calls = corruption::add_to(calls, cluster_id, inner.store.clone(), &self.history);
-        let calls = rolled_back::add_to(calls, cluster_id, &network);
-        let calls = self.watch_for_forks(node, &survey, calls);
+        let calls = rolled_back::add_to(calls, cluster_id, &deps.network);
+        let calls = self.watch_for_forks(node, &deps.survey, calls);
         let calls = inner.leases.add_to(calls);
         let calls = inner.leader_transfer.add_to(calls);
         let calls = self.lender.add_to(calls, &self.history);
         let calls = overview.add_to(calls);
         let calls = allowance::add_to(calls, cluster_id, &inner.space);
-        let reviews = allowance::start(node.clone(), client.clone(), self.local.clone());
-        self.background(node, reviews);
+        let reviews = allowance::start(node.clone(), deps.client.clone(), self.local.clone());
+        tasks::spawn(node, "quota-allowance", reviews);
         self.peers.set(Front {
             path: "/quorate.peer.v1.Peer/",
             grpc: peer.into_server(cluster_id, member_id),
             rest: calls
                 .router()
                 .merge(api::version_route(self.settings.etcd_version))
-                .merge(faults.clone().unwrap_or_default()),
+                .merge(deps.faults.clone().unwrap_or_default()),
         });
-        let transfers = network.transfers().clone();
+        let transfers = deps.network.transfers().clone();
         let stop = self.stop_peers.clone();
+        // Not spawned through `tasks`, because it must outlive Raft.
         inner.background.spawn(async move {
             stop.cancelled().await;
             transfers.close();
         });
-        let membership = inner.membership.clone();
         assert!(
-            self.control.members.set(Arc::new(membership.clone())).is_ok(),
+            self.control
+                .members
+                .set(Arc::new(inner.membership.clone()))
+                .is_ok(),
             "a node starts once"
         );
-        let member = self.local.lock().seen().member;
-        let client_urls = member.client_urls.clone();
+    }
+
+    /// Announces this member to the cluster, and records it if the cluster refuses or removes the member.
+    fn announce(&self, node: &Node, deps: &Dependencies, member: Member, join: bool) {
+        let inner = &node.inner;
+        let Ids {
+            cluster_id,
+            member_id,
+        } = inner.ids;
         let request = MemberRequest {
             speaks: Speaks::OURS,
             cluster_id,
@@ -132,25 +160,26 @@ impl Running {
             join,
         };
         let announced = Announced {
-            membership: membership.clone(),
+            membership: inner.membership.clone(),
             request,
             local: self.local.clone(),
             bootstrap: self.settings.bootstrap.clone(),
             heard: inner.heard.clone(),
-            network: network.clone(),
-            survey,
+            network: deps.network.clone(),
+            survey: deps.survey.clone(),
         };
         let refused = inner.refused.clone();
         let local = self.local.clone();
         let read_index = inner.read_index.clone();
-        self.background(node, async move {
+        tasks::spawn_finite(node, "announcement", async move {
             let why = announced.keep().await;
             read_index.note_removal();
             if why == Refused::Removed
                 && let Err(error) = block_in_place(|| {
                     // If this node had asked to leave, and stopped before the response arrived, it has left.
                     local.lock().update(|identity| {
-                        (identity.removed, identity.left) = (true, identity.leaving);
+                        identity.removed = true;
+                        identity.left = identity.leaving;
                     })
                 })
             {
@@ -158,10 +187,16 @@ impl Running {
             }
             refused.send_replace(Some(why));
         });
+    }
+
+    /// Starts the election timer and automatic membership changes.
+    fn start_elections_and_autopilot(&self, node: &Node) {
+        let inner = &node.inner;
         let leader_transfer = inner.leader_transfer.clone();
         let campaign_delay = move || leader_transfer.campaign_delay();
-        self.background(
+        tasks::spawn(
             node,
+            "elections",
             elections::run(
                 inner.raft.clone(),
                 inner.heard.clone(),
@@ -170,74 +205,148 @@ impl Running {
                 campaign_delay,
             ),
         );
-        self.background(node, membership.pilot());
+        tasks::spawn(node, "autopilot", inner.membership.clone().pilot());
+    }
+
+    /// Starts the tasks that monitor, verify, repair and compact the store.
+    fn start_store_maintenance(&self, node: &Node, deps: &Dependencies) {
+        let inner = &node.inner;
         let dir = self.settings.data_dir.clone();
-        self.background(node, inner.space.clone().watch(dir, free_bytes));
-        self.background(node, alarms::run(node.clone()));
-        self.background(node, erase::run(inner.store.clone(), unix_time.clone()));
-        self.background(node, scrub::run(inner.store.clone(), unix_time.clone()));
+        tasks::spawn(
+            node,
+            "disk-space",
+            inner.space.clone().watch(dir, deps.free_bytes.clone()),
+        );
+        tasks::spawn(node, "alarms", alarms::run(node.clone()));
+        tasks::spawn(
+            node,
+            "erase",
+            erase::run(inner.store.clone(), deps.unix_time.clone()),
+        );
+        tasks::spawn(
+            node,
+            "scrub",
+            scrub::run(inner.store.clone(), deps.unix_time.clone()),
+        );
         let repairer = Repairer {
             node: node.clone(),
-            client: client.clone(),
+            client: deps.client.clone(),
             local: self.local.clone(),
-            patience,
+            patience: deps.repair_timeout,
         };
-        self.background(node, repairer.run());
+        tasks::spawn(node, "store-repair", repairer.run());
         if let Some(retention) = self.settings.retention {
             let dir = self.settings.data_dir.clone();
-            self.background(node, compaction::run(node.clone(), retention, dir, unix_time));
-        }
-        if let Some(schedule) = self.settings.backups.clone() {
-            self.background(
+            tasks::spawn(
                 node,
+                "auto-compaction",
+                compaction::run(node.clone(), retention, dir, deps.unix_time.clone()),
+            );
+        }
+    }
+
+    /// Starts scheduled backups, the archiver and standby replication. Full backups are throttled in favour of writes.
+    fn start_copies(&self, node: &Node, deps: &Dependencies) {
+        if let Some(schedule) = self.settings.backups.clone() {
+            tasks::spawn(
+                node,
+                "scheduled-backups",
                 schedule::run(
                     node.clone(),
                     schedule,
                     self.settings.copies.clone(),
-                    network.transfers().writes(),
+                    deps.network.transfers().writes(),
                 ),
             );
         }
-        self.start_copies(node, network.transfers().writes());
-        let checks = self.settings.corruption_checks;
-        self.background(node, corruption::run(node.clone(), client, checks));
-        self.background(node, sweep::sweep(inner.store.clone(), inner.space.quota_bytes()));
-        self.background(
+        let options = &self.settings.copies;
+        if let Some(archive) = options.archive.clone() {
+            let writes = deps.network.transfers().writes();
+            let archiver = archiver::run(node.clone(), archive, options.clone(), writes);
+            // The archiver compresses, hashes and encrypts megabytes at a time, for which requests must not wait.
+            tasks::spawn_on_own_thread(node, "archiver", archiver);
+        }
+        tasks::spawn(
             node,
+            "archive-policy",
+            archiver::policy::run(node.clone(), options.clone()),
+        );
+        tasks::spawn(
+            node,
+            "standby-replication",
+            replication::driver::run(node.clone(), options.clone(), self.settings.data_dir.clone()),
+        );
+    }
+
+    /// Starts the task that compares this member's data with that of the others.
+    fn start_corruption_checks(&self, node: &Node, deps: &Dependencies) {
+        let checks = self.settings.corruption_checks;
+        let task = corruption::run(node.clone(), deps.client.clone(), checks);
+        if checks.interval.is_some() {
+            tasks::spawn(node, "corruption-checks", task);
+        } else {
+            tasks::spawn_finite(node, "initial-corruption-check", task);
+        }
+    }
+
+    /// Starts the tasks that free compacted revisions and purge the log.
+    fn start_space_reclamation(&self, node: &Node, deps: &Dependencies) {
+        let inner = &node.inner;
+        tasks::spawn(
+            node,
+            "sweep",
+            sweep::sweep(inner.store.clone(), inner.space.quota_bytes()),
+        );
+        tasks::spawn(
+            node,
+            "log-size",
             log_size::bound_log(
                 inner.raft.clone(),
                 inner.wal.clone(),
                 inner.store.clone(),
                 inner.space.clone(),
-                network.clone(),
+                deps.network.clone(),
                 self.settings.log_bytes_max,
             ),
         );
-        self.background(
+        tasks::spawn(
             node,
+            "unreadable-log",
             unreadable_log::run(
                 inner.raft.clone(),
                 inner.wal.clone(),
                 inner.store.clone(),
-                network.clone(),
+                deps.network.clone(),
             ),
         );
-        self.background(
+    }
+
+    /// Starts the tracking of peers' addresses and versions, lease expiry, health monitoring and leader transfer.
+    fn start_cluster_tasks(&self, node: &Node, deps: &Dependencies) {
+        let inner = &node.inner;
+        tasks::spawn(
             node,
-            network.clone().remember_addresses(self.settings.names.clone()),
+            "peer-addresses",
+            deps.network
+                .clone()
+                .remember_addresses(self.settings.names.clone()),
         );
-        self.background(node, inner.releases.clone().follow());
-        self.background(node, format::upgrade(node.clone()));
+        tasks::spawn(node, "protocol-versions", inner.releases.clone().follow());
+        tasks::spawn_finite(node, "format-upgrade", format::upgrade(node.clone()));
         let expiry = Expiry {
             keeper: inner.leases.keeper().clone(),
             proposer: inner.proposer.clone(),
             leader_transfer: inner.leader_transfer.clone(),
         };
-        self.background(node, expiry.run());
-        self.background(node, leader_changes::notice_no_leader(inner.leadership.clone()));
+        tasks::spawn(node, "lease-expiry", expiry.run());
+        tasks::spawn(
+            node,
+            "leader-loss",
+            leader_changes::notice_no_leader(inner.leadership.clone()),
+        );
         let monitor = Monitor {
             raft: inner.raft.clone(),
-            network: network.clone(),
+            network: deps.network.clone(),
             wal: inner.wal.clone(),
             store: inner.store.clone(),
             space: inner.space.clone(),
@@ -248,33 +357,50 @@ impl Running {
             leader_transfer: inner.leader_transfer.clone(),
             membership: inner.membership.clone(),
         };
-        self.background(node, monitor.run());
+        tasks::spawn(node, "health-monitor", monitor.run());
         let leader_transfer = inner.leader_transfer.clone();
-        self.background(
+        tasks::spawn(
             node,
+            "leader-transfer",
             leader_transfer.run(inner.heard.clone(), inner.leadership.clone()),
         );
-        self.background(
+    }
+
+    /// Starts the tasks that record events, findings, leader changes and the member list.
+    fn start_observers(&self, node: &Node, deps: &Dependencies, overview: &Overview) {
+        let inner = &node.inner;
+        tasks::spawn(
             node,
+            "event-recorder",
             contained(overview::record(node.clone(), self.settings.name.clone())),
         );
-        self.background(node, contained(overview.clone().share_events()));
+        tasks::spawn(node, "event-sharing", contained(overview.clone().share_events()));
         if self.settings.diagnoses {
-            self.background(node, contained(overview.clone().diagnose()));
+            tasks::spawn(node, "diagnosis", contained(overview.clone().diagnose()));
         }
-        self.background(node, leader_changes::count_leader_changes(inner.raft.clone()));
-        self.background(
+        tasks::spawn(
             node,
-            copies::remember_members(inner.raft.clone(), network, self.local.clone()),
+            "leader-changes",
+            leader_changes::count_leader_changes(inner.raft.clone()),
         );
+        tasks::spawn(
+            node,
+            "member-cache",
+            copies::remember_members(inner.raft.clone(), deps.network.clone(), self.local.clone()),
+        );
+    }
+
+    /// Builds the client API, which is opened to clients once the node has caught up.
+    fn serve_clients(&self, node: &Node, deps: &Dependencies, overview: Overview, client_urls: Vec<String>) {
         let profile = api::EtcdProfile {
             version: self.settings.etcd_version,
-            checks_at_start: checks.at_start,
+            checks_at_start: self.settings.corruption_checks.at_start,
         };
-        let service = api::client_port(node.clone(), overview, profile, faults.is_some());
+        let service = api::client_port(node.clone(), overview, profile, deps.faults.is_some());
         self.admission.start(node.clone(), service.clone());
-        self.background(
+        tasks::spawn_finite(
             node,
+            "client-admission",
             opening::open(
                 node.clone(),
                 client_urls,
@@ -283,14 +409,7 @@ impl Running {
                 self.admission.clone(),
             ),
         );
-        self.background(node, service_manager::inform(node.clone()));
-        tracing::info!(
-            cluster_id = format!("{cluster_id:x}"),
-            member_id = format!("{member_id:x}"),
-            name = self.settings.name,
-            clients = self.settings.client_urls.join(","),
-            "serving"
-        );
+        tasks::spawn_finite(node, "service-manager", service_manager::inform(node.clone()));
     }
 
     fn machine(&self, free_bytes: FreeBytes) -> Machine {
@@ -310,37 +429,19 @@ impl Running {
     /// Starts the tasks that compare the log with those of the other members, and adds the call with which they do the same.
     fn watch_for_forks(&self, node: &Node, survey: &LogSurvey, calls: Calls) -> Calls {
         let (heartbeat, _) = self.settings.timing();
-        self.background(node, forks::run(node.clone(), survey.clone(), heartbeat));
-        self.background(node, forks::save_terms(self.history.clone(), self.local.clone()));
+        tasks::spawn(
+            node,
+            "fork-detection",
+            forks::run(node.clone(), survey.clone(), heartbeat),
+        );
+        tasks::spawn(
+            node,
+            "term-history",
+            forks::save_terms(self.history.clone(), self.local.clone()),
+        );
         let node = node.clone();
         log_survey::add_to(calls, &self.history, &self.local, move |cluster_id| {
             (cluster_id == node.identity().cluster_id).then(|| node.log_report())
         })
     }
-
-    /// Starts the archiver and replication. Full backups give way to `writes`.
-    fn start_copies(&self, node: &Node, writes: Writes) {
-        let options = &self.settings.copies;
-        if let Some(archive) = options.archive.clone() {
-            let archiver = archiver::run(node.clone(), archive, options.clone(), writes);
-            // It compresses, hashes and encrypts megabytes at a time, for which requests must not wait.
-            let task = until_closed(Box::pin(archiver), node.inner.raft.clone());
-            node.inner.background.spawn(on_own_thread(Box::pin(task)));
-        }
-        self.background(node, archiver::policy::run(node.clone(), options.clone()));
-        self.background(
-            node,
-            replication::driver::run(node.clone(), options.clone(), self.settings.data_dir.clone()),
-        );
-    }
-
-    fn background(&self, node: &Node, task: impl Future<Output = ()> + Send + 'static) {
-        // Boxed first, so that tokio's code for a task is compiled once and not for each caller.
-        let task = until_closed(Box::pin(task), node.inner.raft.clone());
-        node.inner.background.spawn(task);
-    }
-}
-
-async fn until_closed(task: BoxFuture<'static, ()>, raft: Raft) {
-    closing::unless_closed(&raft, task).await;
 }
