@@ -1,0 +1,140 @@
+//! Derives a member's data directory, name, advertised URLs and bootstrap method from the flags.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
+
+use kv_process::settings::{clean, doubts};
+use kv_tls::address::Address;
+
+use super::{Args, ClusterState, ConfigError, remembered, stray};
+use crate::{
+    cluster::bootstrap::Bootstrap,
+    data_dir::last_start::{Advertised, LastStart},
+    runtime::urls::{self, Listen, UrlError},
+};
+
+impl Args {
+    pub(super) fn data_dir(&self, flags: &LastStart) -> Result<PathBuf, ConfigError> {
+        let dir = match &self.data_dir {
+            Some(dir) => dir.clone(),
+            None => {
+                let dir = remembered::default_data_dir(Path::new(""), flags)?;
+                stray::default_dir(dir, self.name.as_deref())?
+            }
+        };
+        stray::check(&dir)?;
+        Ok(dir)
+    }
+
+    /// The member that the flags and their defaults describe.
+    pub(super) fn describe(
+        &self,
+        listen_client: &[Listen],
+        listen_peer: &[Listen],
+    ) -> Result<LastStart, UrlError> {
+        let host = host_name();
+        let advertised = |given: &[String], listen: &[Listen], flag| {
+            Ok::<_, UrlError>(Advertised {
+                urls: urls::advertised(given, listen, &host, flag)?,
+                listen: listen.iter().flat_map(Listen::urls).collect(),
+                is_derived: given.is_empty(),
+                stale: Vec::new(),
+            })
+        };
+        let default_name = if self.initial_cluster.is_empty() {
+            &host
+        } else {
+            remembered::DEFAULT_NAME
+        };
+        let name = self.name.as_deref().map(clean).filter(|name| !name.is_empty());
+        if let Some(warning) = name.and_then(|name| doubts("--name", name)) {
+            tracing::warn!("{warning}");
+        }
+        Ok(LastStart {
+            name: name.unwrap_or(default_name).to_owned(),
+            is_unnamed: name.is_none(),
+            zone: self.zone.clone(),
+            client: advertised(
+                &self.advertise_client_urls,
+                listen_client,
+                "--advertise-client-urls",
+            )?,
+            peer: advertised(
+                &self.initial_advertise_peer_urls,
+                listen_peer,
+                "--initial-advertise-peer-urls",
+            )?,
+        })
+    }
+
+    pub(super) fn bootstrap(&self, name: &str, peer_urls: &[String]) -> Result<Bootstrap, ConfigError> {
+        if !self.discovery_srv.is_empty() {
+            if !self.join.is_empty() || !self.initial_cluster.is_empty() {
+                return Err(ConfigError::MembersTwice);
+            }
+            return Ok(Bootstrap::Srv {
+                domain: self.discovery_srv.clone(),
+                suffix: self.discovery_srv_name.clone(),
+                existing: self.initial_cluster_state == ClusterState::Existing,
+            });
+        }
+        if !self.join.is_empty() {
+            for host in self.join.iter().filter(|host| !host.is_empty()) {
+                host.parse::<Address>()
+                    .map_err(|error| UrlError::Address("--join", error))?;
+            }
+            return Ok(Bootstrap::Dynamic {
+                join: self
+                    .join
+                    .iter()
+                    .map(|host| with_scheme(host, peer_urls))
+                    .collect(),
+                expect: self.bootstrap_expect.map(usize::from),
+            });
+        }
+        let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        // Templates leave a comma after the last member.
+        for pair in self.initial_cluster.iter().filter(|pair| !pair.is_empty()) {
+            let parts = pair.split_once('=').map(|(name, url)| (clean(name), clean(url)));
+            let Some((name, url)) = parts.filter(|(name, _)| !name.is_empty()) else {
+                return Err(ConfigError::InitialCluster(pair.clone()));
+            };
+            let url = urls::normal(url, "--initial-cluster")?;
+            if members
+                .iter()
+                .any(|(other, urls)| other != name && urls.contains(&url))
+            {
+                // etcd exits. But the other members can be a quorum, and earlier releases started.
+                tracing::warn!(
+                    "--initial-cluster has duplicate url {url}: only one of these members can run"
+                );
+            }
+            members.entry(name.to_owned()).or_default().push(url);
+        }
+        if members.is_empty() {
+            // As in etcd: without a list, the cluster consists of this node alone.
+            members.insert(name.to_owned(), peer_urls.to_vec());
+        }
+        Ok(Bootstrap::Static {
+            members,
+            token: self.initial_cluster_token.clone(),
+            existing: self.initial_cluster_state == ClusterState::Existing,
+        })
+    }
+}
+
+/// This machine's name, as other machines on its network know it.
+pub(super) fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
+/// Adds `https://` to a host without a scheme if this node's own peer URLs use TLS.
+fn with_scheme(host: &str, peer_urls: &[String]) -> String {
+    if urls::any_https(peer_urls) && !host.contains("://") {
+        format!("https://{host}")
+    } else {
+        host.to_owned()
+    }
+}

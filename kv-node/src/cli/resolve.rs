@@ -1,0 +1,182 @@
+//! Validates the flags against each other, and converts them into [`Settings`].
+
+use std::{path::Path, time::Duration};
+
+use super::{
+    Args, ConfigError, error::ELECTION_HEARTBEATS_MIN, remembered, request_limits, settings::Settings,
+};
+use crate::{
+    api::Browsers,
+    cluster::{bootstrap::Bootstrap, membership::autopilot::Policy},
+    node::{
+        Limits,
+        maintenance::{corruption::CorruptionChecks, retention::Retention, schedule::Schedule},
+    },
+    runtime::urls::{self, Listen},
+    security::auth::{AuthOptions, TokenKind},
+};
+
+/// Default of `--quota-backend-bytes`.
+const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
+/// More than fits on any disk. Clients read the quota as a signed number.
+const NO_QUOTA_BYTES: u64 = i64::MAX as u64;
+/// Limit of the log on disk. The entries that it keeps for followers take at most half of it.
+const LOG_BYTES_MAX: u64 = 2 << 30;
+
+/// Purging the log after fewer entries only costs time.
+const SNAPSHOT_COUNT_MIN: u64 = 10;
+
+impl Args {
+    /// The settings that these arguments describe. What they leave open about the member is taken from its data directory.
+    pub(crate) fn settings(self) -> Result<Settings, ConfigError> {
+        let copies = self.copies.options()?;
+        let formats = self.compatibility.formats(&copies)?;
+        self.etcd.check()?;
+        if let Some(dir) = self.wal_dir().filter(|_| self.shared_data_dir) {
+            let why = "with --shared-data-dir, any node must be able to continue as any member";
+            return Err(unsupported_wal_dir(&dir, why));
+        }
+        if self.election_timeout < ELECTION_HEARTBEATS_MIN * self.heartbeat_interval {
+            return Err(ConfigError::ElectionTimeout(
+                self.election_timeout,
+                self.heartbeat_interval,
+            ));
+        }
+        let retention = self.retention()?;
+        let client_urls = [&self.listen_client_urls[..], &self.listen_client_http_urls].concat();
+        let listen_client = urls::listen(&client_urls, "--listen-client-urls")?;
+        let listen_metrics = urls::listen(&self.listen_metrics_urls, "--listen-metrics-urls")?;
+        let listen_peer = urls::listen(&self.listen_peer_urls, "--listen-peer-urls")?;
+        let is_loopback = |listen: &Listen| listen.address.starts_with("127.0.0.1:");
+        if self.demo && !listen_peer.iter().all(is_loopback) {
+            return Err(ConfigError::DemoIsPublic);
+        }
+        let flags = self.describe(&listen_client, &listen_peer)?;
+        let data_dir = self.data_dir(&flags)?;
+        // Replicas that share a directory have no identity: any of them continues as any member, under its own name.
+        let member = remembered::member_in(&data_dir).filter(|_| !self.shared_data_dir);
+        let founder = remembered::founder_in(&data_dir)?;
+        let own = match (&founder, &member) {
+            (Some(founder), _) => remembered::restored(founder, flags)?,
+            (None, Some(member)) => remembered::restarted(member, flags, !self.join.is_empty()),
+            (None, None) => flags,
+        };
+        let client_urls = own.client.urls.clone();
+        let peer_urls = own.peer.urls.clone();
+        if peer_urls.iter().any(|url| url.starts_with("unix"))
+            || listen_peer.iter().any(|place| place.is_socket)
+        {
+            return Err(ConfigError::PeerSocket);
+        }
+        let bootstrap = self.bootstrap(&own.name, &peer_urls)?;
+        let is_static = matches!(bootstrap, Bootstrap::Static { .. } | Bootstrap::Srv { .. });
+        let bootstrap = founder.map_or(bootstrap, |founder| Bootstrap::Static {
+            members: founder.members,
+            token: founder.token,
+            existing: false,
+        });
+        let own_urls = [&client_urls[..], &peer_urls].concat();
+        let known = member.iter().flat_map(|identity| identity.members.values());
+        let mut dialed = bootstrap.urls();
+        dialed.extend(known.flat_map(|member| &member.peer_urls).map(String::as_str));
+        let tls = self
+            .tls
+            .config(&listen_client, &listen_peer, &own_urls, &dialed)?;
+        let browsers = Browsers::new(&self.cors, &self.host_whitelist, &own_urls)?;
+        let auth = AuthOptions {
+            kind: TokenKind::parse(&self.auth_token)?,
+            simple_ttl: Duration::from_secs(self.auth_token_ttl.into()),
+            client_certificates: self.tls.client_cert_auth,
+            bcrypt_cost: self.bcrypt_cost,
+        };
+        Ok(Settings {
+            data_dir,
+            wal_dir: self.wal_dir(),
+            shares_data_dir: self.shared_data_dir,
+            name: own.name.clone(),
+            listen_client,
+            listen_metrics,
+            client_urls,
+            listen_peer,
+            peer_urls,
+            tls,
+            zone: own.zone.clone(),
+            autopilot: Policy {
+                min_voters: self.min_voters.into(),
+                max_voters: self.max_voters.into(),
+                // etcd never removes a member automatically, and its administrators rely on that.
+                reap_after: match self.reap_after {
+                    Some(after) => Some(after).filter(|after| !after.is_zero()),
+                    None => Policy::default().reap_after.filter(|_| !is_static),
+                },
+            },
+            bootstrap,
+            leave_on_terminate: self.leave_on_terminate,
+            max_learners: self.max_learners.into(),
+            quota_bytes: match self.quota_backend_bytes {
+                0 => DEFAULT_QUOTA_BYTES,
+                limit => u64::try_from(limit).unwrap_or(NO_QUOTA_BYTES),
+            },
+            retention,
+            backups: self.backup_dir.map(|dir| Schedule {
+                dir,
+                interval: self.backup_interval,
+                kept: self.backup_keep.into(),
+                command: self.backup_command,
+            }),
+            corruption_checks: CorruptionChecks {
+                at_start: self.initial_corrupt_check,
+                interval: Some(self.corrupt_check_time).filter(|interval| !interval.is_zero()),
+            },
+            heartbeat_interval_ms: self.heartbeat_interval,
+            election_timeout_ms: self.election_timeout,
+            leader_priority: self.leader_priority,
+            ipv4_only: self.ipv4_only,
+            etcd_version: self.etcd_version,
+            snapshot_count: self.snapshot_count.max(SNAPSHOT_COUNT_MIN),
+            log_bytes_max: LOG_BYTES_MAX,
+            watch_progress_interval: self.watch_progress_notify_interval,
+            limits: Limits {
+                max_request_bytes: request_limits::request_bytes_in_effect(self.max_request_bytes),
+                max_txn_ops: self.txn_ops.in_effect(self.max_txn_ops),
+                request_timeout: Duration::from_millis(self.request_timeout),
+            },
+            auth,
+            browsers,
+            audit: self.audit.options(),
+            copies,
+            compatible_with: self.compatibility.release().map(str::to_owned),
+            formats,
+            memory_budget: self.memory_budget,
+            measures_calls: self.metrics == "extensive",
+            injects_faults: self.demo,
+            names: crate::consensus::peer::names::SYSTEM.clone(),
+            resources: crate::runtime::resources::of_this_process,
+            free_inodes: crate::runtime::resources::free_inodes,
+            diagnoses: true,
+            to_remember: Some(own),
+        })
+    }
+
+    fn retention(&self) -> Result<Option<Retention>, ConfigError> {
+        let mode = &self.auto_compaction_mode;
+        let kept = &self.auto_compaction_retention;
+        Retention::parse(mode, kept).or_else(|error| {
+            // etcd takes the nanoseconds as the number of revisions, which no cluster reaches.
+            if mode == "revision" && kv_process::duration::parse(kept).is_some() {
+                tracing::warn!(
+                    "--auto-compaction-retention {kept} is not a number of revisions, so nothing is compacted, as in etcd: use \
+                     --auto-compaction-mode periodic"
+                );
+                return Ok(None);
+            }
+            Err(ConfigError::Retention(kept.clone(), error))
+        })
+    }
+}
+
+pub(crate) fn unsupported_wal_dir(dir: &Path, why: &'static str) -> ConfigError {
+    let name = "wal-dir";
+    let value = dir.display().to_string();
+    ConfigError::Unsupported { name, value, why }
+}

@@ -1,0 +1,269 @@
+//! Tests of command lines, from parsing to the resulting configuration.
+
+use clap::Parser;
+
+use super::{Args, member::host_name};
+use crate::{
+    cluster::{bootstrap::Bootstrap, membership::autopilot::Policy},
+    runtime::urls::Listen,
+};
+
+#[derive(Parser)]
+struct Line {
+    #[command(flatten)]
+    args: Args,
+}
+
+fn config(line: &str) -> Result<crate::Config, Box<dyn std::error::Error>> {
+    let words = std::iter::once("kv-node").chain(line.split_whitespace());
+    Ok(Line::try_parse_from(words)?.args.config()?)
+}
+
+#[test]
+fn a_release_to_stay_compatible_with_limits_the_formats() {
+    let store_format = |words: &[&str]| {
+        let line = Line::parse_from([&["kv-node", "--compatible-with"], words].concat());
+        let settings = line.args.settings().map_err(|error| error.to_string());
+        settings.map(|settings| settings.formats.store)
+    };
+    for typed in ["0.1.1", "v0.1.1", " 0.1.1\r"] {
+        assert_eq!(store_format(&[typed]), Ok(3), "{typed:?}");
+    }
+    assert_eq!(
+        store_format(&[""]),
+        Ok(crate::format::protocol::Formats::NEWEST.store)
+    );
+    assert!(store_format(&["3"]).unwrap_err().contains("--compatible-with"));
+    let standby = store_format(&["0.1.1", "--standby-of", "file:///"]);
+    assert!(standby.unwrap_err().contains("cannot read the log"));
+}
+
+#[test]
+fn takes_a_quota_of_any_size() {
+    for bytes in [32u64 << 30, 4 << 40] {
+        let config = config(&format!("--quota-backend-bytes {bytes}")).unwrap();
+        assert_eq!(config.quota_bytes, bytes);
+    }
+}
+
+#[test]
+fn takes_a_start_line_of_etcd() {
+    let config = config(
+        "--name n1 --data-dir d --listen-client-urls http://127.0.0.1:12379 \
+         --advertise-client-urls http://127.0.0.1:12379 --listen-peer-urls http://127.0.0.1:12380 \
+         --initial-advertise-peer-urls http://127.0.0.1:12380 --initial-cluster-token t \
+         --initial-cluster n1=http://127.0.0.1:12380,n2=http://127.0.0.1:22380, --initial-cluster-state new",
+    )
+    .unwrap();
+    assert_eq!(
+        (config.name.as_str(), config.listen_client.as_slice()),
+        ("n1", &["127.0.0.1:12379".to_owned().into()][..])
+    );
+    let Bootstrap::Static {
+        members,
+        token,
+        existing,
+    } = config.bootstrap
+    else {
+        panic!("static")
+    };
+    assert_eq!((members.len(), token.as_str(), existing), (2, "t", false));
+}
+
+#[test]
+fn limits_of_requests_may_be_as_large_as_in_etcd() {
+    for (bytes, ops, expected) in [
+        ("1024", "1", (1024, 1)),
+        ("33554432", "65535", (32 << 20, 65_535)),
+        ("104857600", "100000", (32 << 20, 100_000)),
+        ("10737418240", "99999999999999999999", (32 << 20, usize::MAX)),
+    ] {
+        let line = format!("--max-request-bytes {bytes} --max-txn-ops {ops}");
+        let limits = config(&line).unwrap().limits;
+        assert_eq!((limits.max_request_bytes, limits.max_txn_ops), expected);
+    }
+}
+
+#[test]
+fn takes_etcds_flags_that_change_nothing() {
+    config("--bcrypt-cost 12 --enable-v2=false --pre-vote --strict-reconfig-check=true --logger=zap --log-outputs stdout").unwrap();
+    config("--max-wals 3 --cors * --host-whitelist * --wal-dir= --auto-tls=false --experimental-enable-lease-checkpoint")
+        .unwrap();
+}
+
+#[test]
+fn advertises_the_host_name_for_all_addresses() {
+    let config =
+        config("--listen-client-urls http://0.0.0.0:2379 --join kv-node --bootstrap-expect 3").unwrap();
+    assert_eq!(config.client_urls, [format!("http://{}:2379", host_name())]);
+    assert_eq!(
+        config.bootstrap,
+        Bootstrap::Dynamic {
+            join: vec!["kv-node".into()],
+            expect: Some(3)
+        }
+    );
+}
+
+#[test]
+fn finds_members_through_dns() {
+    let config = config("--discovery-srv example.com --discovery-srv-name=blue").unwrap();
+    let expected = Bootstrap::Srv {
+        domain: "example.com".into(),
+        suffix: "blue".into(),
+        existing: false,
+    };
+    assert_eq!(config.bootstrap, expected);
+}
+
+#[test]
+fn takes_http_and_https() {
+    let config = config(
+        "--listen-client-urls http://127.0.0.1:1,https://127.0.0.1:1,https://127.0.0.1:2 --cert-file c --key-file k \
+         --listen-peer-urls https://0.0.0.0:3 --peer-cert-file pc --peer-key-file pk --peer-trusted-ca-file ca \
+         --peer-client-cert-auth --join kv-node",
+    )
+    .unwrap();
+    let client_urls = ["http://127.0.0.1:1", "https://127.0.0.1:1", "https://127.0.0.1:2"];
+    assert_eq!(config.client_urls, client_urls);
+    assert_eq!(config.listen_client.len(), 2);
+    assert_eq!(config.peer_urls, [format!("https://{}:3", host_name())]);
+    assert!(config.tls.client.is_some_and(|files| files.trusted_ca.is_none()));
+    assert!(
+        config
+            .tls
+            .dial
+            .is_some_and(|files| files.ca.is_some() && files.cert.is_some())
+    );
+    let Bootstrap::Dynamic { join, .. } = config.bootstrap else {
+        panic!("dynamic")
+    };
+    assert_eq!(join, ["https://kv-node"]);
+}
+
+#[test]
+fn takes_unix_sockets() {
+    let both =
+        config("--listen-client-urls unix:///run/q.sock,unixs:///run/q.sock,http://127.0.0.1:1 --auto-tls")
+            .unwrap();
+    let Listen {
+        address,
+        is_socket,
+        http,
+        https,
+    } = &both.listen_client[0];
+    assert_eq!(
+        (address.as_str(), is_socket, http, https),
+        ("/run/q.sock", &true, &true, &true)
+    );
+    assert_eq!(both.client_urls, ["http://127.0.0.1:1"]);
+    // Without a URL, a member would count as one that has never started.
+    let only = config("--listen-client-urls unix://localhost:2379").unwrap();
+    assert_eq!(only.client_urls, ["unix://localhost:2379"]);
+}
+
+#[test]
+fn members_are_given_up_after_a_while_or_never() {
+    assert_eq!(config("--join a").unwrap().autopilot, Policy::default());
+    let like_etcd = config("--name n1 --initial-cluster n1=http://localhost:2380").unwrap();
+    assert_eq!(like_etcd.autopilot.reap_after, None);
+    let never = config("--reap-after 0 --min-voters 1 --max-voters 7")
+        .unwrap()
+        .autopilot;
+    assert_eq!(
+        (never.reap_after, never.min_voters, never.max_voters),
+        (None, 1, 7)
+    );
+}
+
+#[test]
+fn bad_values_name_the_flag() {
+    for (line, expected) in [
+        ("--listen-client-urls 127.0.0.1:2379", "--listen-client-urls"),
+        ("--listen-peer-urls http://127.0.0.1", "has no port"),
+        (
+            "--listen-peer-urls unix:///run/q.sock",
+            "members cannot use Unix sockets",
+        ),
+        (
+            "--listen-client-urls unixs://q.sock",
+            "unixs://q.sock needs a certificate",
+        ),
+        (
+            "--listen-peer-urls https://127.0.0.1:1",
+            "https://127.0.0.1:1 needs a certificate: specify --peer-cert-file and --peer-key-file",
+        ),
+        (
+            "--listen-client-urls https://127.0.0.1:1 --cert-file c",
+            "--cert-file needs --key-file",
+        ),
+        (
+            "--listen-client-urls https://127.0.0.1:1 --cert-file c --key-file k --client-cert-auth",
+            "--client-cert-auth needs --trusted-ca-file",
+        ),
+        (
+            "--peer-cert-file c --peer-key-file k --peer-cert-allowed-cn n",
+            "allowed names requires --peer-trusted-ca-file",
+        ),
+        (
+            "--cert-file c --key-file k --client-crl-file r",
+            "--client-crl-file requires --trusted-ca-file",
+        ),
+        (
+            "--peer-cert-file c --peer-key-file k --peer-trusted-ca-file a --peer-cert-allowed-cn n \
+             --peer-cert-allowed-hostname h",
+            "are mutually exclusive",
+        ),
+        (
+            "--cert-file c --key-file k --trusted-ca-file a --client-cert-allowed-hostname h:1",
+            "--client-cert-allowed-hostname: \"h:1\" is not a host name",
+        ),
+        (
+            "--peer-auto-tls --peer-trusted-ca-file a",
+            "--peer-auto-tls cannot be combined with --peer-trusted-ca-file",
+        ),
+        ("--tls-min-version TLS1.1", "expected TLS1.2 or TLS1.3"),
+        (
+            "--tls-min-version TLS1.3 --tls-max-version TLS1.2",
+            "--tls-min-version is newer than --tls-max-version",
+        ),
+        (
+            "--tls-min-version TLS1.3 --cipher-suites TLS_AES_128_GCM_SHA256",
+            "only restricts TLS 1.2",
+        ),
+        (
+            "--tls-max-version TLS1.2 --cipher-suites TLS_RSA_WITH_AES_128_CBC_SHA",
+            "none of them is supported",
+        ),
+        ("--cipher-suites AES", "\"AES\" is not the name of a cipher suite"),
+        ("--initial-cluster nonsense", "is not NAME=URL"),
+        (
+            "--heartbeat-interval 200 --election-timeout 300",
+            "--election-timeout 300 is too short",
+        ),
+        ("--bootstrap-expect 3", "--join"),
+        (
+            "--auto-compaction-mode revision --auto-compaction-retention all",
+            "--auto-compaction-retention \"all\": expected a number of revisions",
+        ),
+        ("--reap-after 1s", "is too short"),
+        ("--cors app.example", "--cors: \"app.example\" is not an origin"),
+        ("--join n1,ftp://n2", "--join"),
+        ("--join n1:port", "--join"),
+        ("--no-such-flag", "--no-such-flag"),
+        ("--force-new-cluster", "quorate recover"),
+        (
+            "--discovery-srv example.com --initial-cluster a=http://a:1",
+            "cannot be combined with --join or --initial-cluster",
+        ),
+        ("--wal-dir w", "kv_node::run"),
+        ("--compatible-with 0.1.2", "kv_node::run"),
+        ("--leader-priority 0", "kv_node::run"),
+        ("--leader-priority 256", "--leader-priority"),
+        ("--proxy=on", "there is no v2 API"),
+        ("--pre-vote=maybe", "--pre-vote"),
+    ] {
+        let error = config(line).unwrap_err().to_string();
+        assert!(error.contains(expected), "{line}: {error}");
+    }
+}
