@@ -16,11 +16,10 @@ use kv_store::internals::AmbiguousTime;
 use kv_store::{Around, Store, StoreFault};
 
 use super::{
-    calls::Consistency,
     errors::ApiError,
-    problem::Problem,
+    request::{calls::Consistency, session::Session},
     rewrite::{describe, excerpt, mark},
-    session::Session,
+    web::problem::Problem,
 };
 use crate::node::Node;
 

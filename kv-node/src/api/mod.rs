@@ -14,61 +14,38 @@
 //! | `rest` | `/v1/kv/…` for curl and browsers |
 //! | `history` | who changed which keys, and the revision of a time |
 //! | `rewrite` | undo, revert and import |
-//! | `session`, `calls` | the only path from a service to the data: authenticates the caller, checks the request, makes reads linearizable |
-//! | `client`, `leader_wait` | the kinds of clients, and how long each waits at a member that cannot serve |
-//! | `accounting` | tells the audit log and the counts of busy clients about requests |
-//! | `guard`, `browsers` | who may call which method, and from which web pages |
-//! | `limiting` | refuses writes with a condition that their route would ignore |
+//! | `request` | the only path from a service to the data: authentication, permissions, read barriers and auditing |
+//! | `web` | HTTP handling that several APIs share: bodies, error responses and browser checks |
 //! | `large_responses` | fairness between clients that request large responses |
-//! | `cluster`, `console` | the state of the whole cluster, and the web page that shows it |
+//! | `admin` | probes, cluster status, the console and standbys |
+//! | `metrics` | the contents of `/metrics` |
 //! | `openapi` | `/openapi.json`, which describes the HTTP routes |
-//! | `standby` | how a cluster copies another one |
-//! | `health` | gRPC's standard health service |
-//! | `probes`, `metrics`, `autopilot` | `/health`, `/livez`, `/readyz`, `/version`, `/metrics`, `/v1/cluster/autopilot` |
-//! | `admission`, `starting` | which requests are answered before the node has caught up, and how the others are turned away |
+//! | `admission` | which requests are answered before the node has caught up, and how the others are rejected |
 
 use crate::{node::Node, overview::Overview};
 
-mod accounting;
+mod admin;
 mod admission;
-mod autopilot;
-mod body;
-mod browsers;
-mod calls;
-mod client;
-mod cluster;
-mod console;
 pub(crate) mod errors;
 pub(crate) mod etcd;
-mod event_source;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod gateway;
-mod guard;
-mod health;
 mod history;
 mod large_responses;
-mod leader_wait;
-mod limiting;
 mod metrics;
 mod openapi;
-#[cfg(feature = "planted")]
-mod planted;
-mod probes;
-mod problem;
+mod request;
 mod rest;
 mod rewrite;
 pub(crate) mod server;
-mod session;
-mod standby;
-mod starting;
-mod version;
+mod web;
 
+pub(crate) use admin::version::{EtcdProfile, EtcdVersion, version_route};
 pub(crate) use admission::Admission;
-pub use browsers::Browsers;
-pub(crate) use browsers::{OriginError, is_probe};
 use server::switch::Front;
-pub(crate) use version::{EtcdProfile, EtcdVersion, version_route};
+pub use web::browsers::Browsers;
+pub(crate) use web::browsers::{OriginError, is_probe};
 
 /// The service of a client port.
 pub type ClientPort = Front<etcd::KvEndpoint>;
@@ -79,29 +56,32 @@ pub type ClientPort = Front<etcd::KvEndpoint>;
 /// Unknown gRPC methods get UNIMPLEMENTED, unknown paths a 404 that lists the existing ones.
 pub(crate) fn client_port(node: Node, overview: Overview, profile: EtcdProfile, is_demo: bool) -> ClientPort {
     crate::telemetry::metrics::install();
-    let api = calls::Api::new(node, profile);
-    let http = probes::router()
+    let api = request::calls::Api::new(node, profile);
+    let http = admin::probes::router()
         .merge(rest::router())
-        .merge(autopilot::router())
-        .merge(standby::router())
+        .merge(admin::autopilot::router())
+        .merge(admin::standby::router())
         .with_state(api.clone())
-        .merge(cluster::router(api.clone(), overview))
-        .route_layer(axum::middleware::from_fn(limiting::guard))
+        .merge(admin::cluster::router(api.clone(), overview))
+        .route_layer(axum::middleware::from_fn(web::limiting::guard))
         .merge(openapi::router())
-        .merge(console::router(is_demo))
-        .method_not_allowed_fallback(problem::wrong_method);
+        .merge(admin::console::router(is_demo))
+        .method_not_allowed_fallback(web::problem::wrong_method);
     let others = etcd::router(&api);
     let gateway = gateway::router(
         api.clone(),
         others
             .clone()
             .route_service(&format!("{}{{method}}", etcd::KV_PATH), etcd::kv(&api))
-            .fallback(probes::not_found),
+            .fallback(admin::probes::not_found),
         api.message_bytes_max(),
     );
     Front {
         path: etcd::KV_PATH,
         grpc: etcd::kv_endpoint(&api),
-        rest: others.merge(gateway).merge(http).fallback(probes::not_found),
+        rest: others
+            .merge(gateway)
+            .merge(http)
+            .fallback(admin::probes::not_found),
     }
 }

@@ -12,10 +12,8 @@ use tonic::{Request, Response, Status};
 
 use crate::{
     api::{
-        accounting::Account,
-        calls::Api,
         errors::{ApiError, Executed},
-        session::Session,
+        request::{accounting::Account, calls::Api, session::Session},
     },
     security::auth::{Source, given_hash},
 };

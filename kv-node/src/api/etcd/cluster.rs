@@ -8,7 +8,10 @@ use kv_proto::{
 use tonic::{Request, Response, Status};
 
 use crate::{
-    api::{calls::Api, errors::ApiError, session::Session},
+    api::{
+        errors::ApiError,
+        request::{calls::Api, session::Session},
+    },
     cluster::{
         membership::rules::{Change, Changed},
         status::MemberInfo,

@@ -17,10 +17,12 @@ use super::{
 };
 use crate::{
     api::{
-        calls::{Api, Consistency},
         errors::ApiError,
         metrics::counted,
-        session::Session,
+        request::{
+            calls::{Api, Consistency},
+            session::Session,
+        },
     },
     format::types::ProposeError,
     watch::Subscription,

@@ -12,14 +12,16 @@ use tonic::{Request, Response, Status};
 use super::{convert, range_stream};
 use crate::{
     api::{
-        calls::{Api, Consistency},
         errors::ApiError,
         large_responses::{
             ResponseBytes,
             admission::{Claim, Encoding},
         },
         metrics::Call,
-        session::Session,
+        request::{
+            calls::{Api, Consistency},
+            session::Session,
+        },
     },
     security::auth::Source,
 };
@@ -88,7 +90,7 @@ impl KvService {
             session.read_txn(claim, txn, consistency).await?
         } else {
             session.check_size(size).await?;
-            planted!("txn-compares-early" => let txn = crate::api::planted::compared(session, txn).await?);
+            planted!("txn-compares-early" => let txn = crate::api::request::planted::compared(session, txn).await?);
             let command = Command::Txn(txn);
             session.reserve(claim, &command).await?;
             session.propose(command).await?

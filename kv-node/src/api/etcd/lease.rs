@@ -12,7 +12,11 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::watch::needs_leader;
 use crate::{
-    api::{calls::Api, errors::ApiError, metrics::counted, session::Session},
+    api::{
+        errors::ApiError,
+        metrics::counted,
+        request::{calls::Api, session::Session},
+    },
     format::types::ProposeError,
 };
 

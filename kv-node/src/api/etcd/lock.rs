@@ -9,7 +9,10 @@ use kv_proto::{
 use tonic::{Request, Response, Status};
 
 use super::lock_queue::{LockQueue, in_service};
-use crate::api::{calls::Api, errors::ApiError, session::Session};
+use crate::api::{
+    errors::ApiError,
+    request::{calls::Api, session::Session},
+};
 
 /// The service.
 pub(super) struct LockService(pub(super) Api);

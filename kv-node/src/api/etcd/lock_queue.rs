@@ -16,7 +16,10 @@ use tonic::Code;
 
 use super::lease;
 use crate::{
-    api::{calls::Consistency, errors::ApiError, session::Session},
+    api::{
+        errors::ApiError,
+        request::{calls::Consistency, session::Session},
+    },
     format::types::ProposeError,
     watch::{AddError, Interest, Subscription, SubscriptionError},
 };

@@ -24,10 +24,8 @@ use tonic::{Request, Response, Status};
 
 use crate::{
     api::{
-        calls::Api,
-        client::Client,
         errors::{ApiError, UpkeepError},
-        session::Session,
+        request::{calls::Api, client::Client, session::Session},
     },
     format::types::ProposeError,
     node::maintenance::backup,

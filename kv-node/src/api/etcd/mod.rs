@@ -35,7 +35,10 @@ use tonic::{
 };
 use tower::Service;
 
-use super::{calls::Api, guard::guard, health};
+use super::{
+    admin::health,
+    request::{calls::Api, guard::guard},
+};
 use auth::AuthService;
 use cluster::ClusterService;
 use election::ElectionService;

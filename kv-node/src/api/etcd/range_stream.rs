@@ -12,10 +12,12 @@ use tonic::Status;
 
 use super::convert;
 use crate::api::{
-    calls::{Api, Consistency},
     errors::ApiError,
     large_responses::admission::Claim,
-    session::Session,
+    request::{
+        calls::{Api, Consistency},
+        session::Session,
+    },
 };
 
 /// Approximate size of the keys and values in one piece.

@@ -14,7 +14,10 @@ use tonic::{Code, Status};
 
 use super::{call::Answers, json};
 use crate::{
-    api::{calls::Api, event_source::UNBUFFERED, problem::challenge},
+    api::{
+        request::calls::Api,
+        web::{event_source::UNBUFFERED, problem::challenge},
+    },
     security::auth::Source,
 };
 

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tonic::Status;
 
-use crate::{api::limiting, runtime::blocking::block_in_place};
+use crate::{api::web::limiting, runtime::blocking::block_in_place};
 
 /// Larger messages are converted on a thread that serves no other request.
 const LARGE_BYTES: usize = 256 << 10;

@@ -38,14 +38,14 @@ use self::{
     routes::ROUTES,
 };
 use super::{
-    body::{self, BodyError},
-    calls::Api,
-    limiting,
+    request::calls::Api,
+    server::{SMALL_BYTES, SocketCall},
+    web::{
+        body::{self, BodyError},
+        limiting,
+    },
 };
-use crate::{
-    api::server::{SMALL_BYTES, SocketCall},
-    security::auth::Source,
-};
+use crate::security::auth::Source;
 
 /// The prefixes of all paths in the table.
 const PREFIXES: [&str; 2] = ["/v3/", "/v3beta/"];

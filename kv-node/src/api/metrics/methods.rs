@@ -8,7 +8,7 @@ use metrics::{Counter, Histogram, counter};
 use tonic::{Code, Status};
 
 use crate::{
-    api::{calls::Api, errors::ApiError},
+    api::{errors::ApiError, request::calls::Api},
     telemetry::durations::Requests,
 };
 

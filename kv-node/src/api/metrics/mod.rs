@@ -21,7 +21,8 @@ mod methods;
 mod process;
 mod watch;
 
-use crate::{api::version::EtcdProfile, node::Node, telemetry::metrics as process_metrics};
+use super::admin::version::EtcdProfile;
+use crate::{node::Node, telemetry::metrics as process_metrics};
 use alarms::Alarms;
 use gauges::Gauges;
 use methods::Methods;

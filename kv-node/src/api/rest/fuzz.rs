@@ -13,7 +13,7 @@ use super::{
     single,
 };
 use crate::{
-    api::{fuzz::read, gateway, problem::Problem},
+    api::{fuzz::read, gateway, web::problem::Problem},
     format::fuzz::propose,
 };
 

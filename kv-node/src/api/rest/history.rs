@@ -13,11 +13,13 @@ use kv_proto::history::Moment;
 
 use super::{query::Query, watch::interest};
 use crate::api::{
-    calls::{Api, Consistency},
     errors::ApiError,
     history,
-    problem::Problem,
-    session::Session,
+    request::{
+        calls::{Api, Consistency},
+        session::Session,
+    },
+    web::problem::Problem,
 };
 
 /// Default number of keys that a revision lists.

@@ -10,7 +10,10 @@ use kv_core::{LevelEntry, LevelRequest};
 use serde::Serialize;
 
 use super::{cursor::Cursor, query::Query, single::REVISION, text::Name};
-use crate::api::{calls::Consistency, problem::Problem, session::Session};
+use crate::api::{
+    request::{calls::Consistency, session::Session},
+    web::problem::Problem,
+};
 
 #[derive(Serialize)]
 struct LevelPage {

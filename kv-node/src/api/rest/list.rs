@@ -12,11 +12,10 @@ use serde::Serialize;
 use super::{cursor::Cursor, level, query::Query, single::REVISION, text::Item};
 use crate::{
     api::{
-        calls::Consistency,
         errors::ApiError,
         large_responses::admission::{Claim, Encoding},
-        problem::Problem,
-        session::Session,
+        request::{calls::Consistency, session::Session},
+        web::problem::Problem,
     },
     runtime::blocking::block_in_place,
 };

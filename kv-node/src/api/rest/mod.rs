@@ -28,7 +28,11 @@ use axum::{
 use bytes::Bytes;
 use http::{Method, Request};
 
-use super::{calls::Api, errors::ApiError, event_source, limiting, problem::Problem};
+use super::{
+    errors::ApiError,
+    request::calls::Api,
+    web::{event_source, limiting, problem::Problem},
+};
 
 /// The part of the path before the key.
 const PREFIX: &str = "/v1/kv/";

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, header};
 use kv_core::{Command, Compare, CompareResult, CompareTarget, DeleteRange, Op, Put, Range, Txn};
 
-use crate::api::problem::Problem;
+use crate::api::web::problem::Problem;
 
 /// The condition for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

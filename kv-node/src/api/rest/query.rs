@@ -5,7 +5,11 @@ use http::{HeaderMap, Uri};
 use kv_process::time::{self, When};
 
 use super::text::percent_decode;
-use crate::api::{calls::Consistency, history, problem::Problem, session::Session};
+use crate::api::{
+    history,
+    request::{calls::Consistency, session::Session},
+    web::problem::Problem,
+};
 
 /// Default number of keys on a page.
 const LIMIT_DEFAULT: usize = 100;

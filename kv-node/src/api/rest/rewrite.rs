@@ -12,12 +12,16 @@ use kv_proto::rewrite::{DUMP_BYTES_MAX, Data, Report};
 
 use super::query::{Query, RewriteQuery};
 use crate::api::{
-    body::{self, BodyError},
-    calls::{Api, Consistency},
-    limiting,
-    problem::Problem,
+    request::{
+        calls::{Api, Consistency},
+        session::Session,
+    },
     rewrite::{self, Later, Options, Part, REPORTED_KEYS_MAX, Rewrite, mark, upload},
-    session::Session,
+    web::{
+        body::{self, BodyError},
+        limiting,
+        problem::Problem,
+    },
 };
 
 /// The size of a part, unless the client chooses one. Other writes wait behind it.

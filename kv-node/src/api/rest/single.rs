@@ -16,12 +16,11 @@ use super::{
     text::Item,
 };
 use crate::api::{
-    body,
     errors::ApiError,
     etcd::lease::grant,
     large_responses::admission::{Claim, Encoding},
-    problem::Problem,
-    session::Session,
+    request::session::Session,
+    web::{body, problem::Problem},
 };
 
 /// The store's current revision.

@@ -22,7 +22,9 @@ use super::{
 };
 use crate::{
     api::{
-        calls::Consistency, errors::ApiError, event_source::UNBUFFERED, problem::Problem, session::Session,
+        errors::ApiError,
+        request::{calls::Consistency, session::Session},
+        web::{event_source::UNBUFFERED, problem::Problem},
     },
     consensus::read_index::ReadBarrierError,
     watch::{Event, Feed, Filter, Interest, Notification, WatchSpec},

@@ -4,8 +4,10 @@ use bytes::Bytes;
 use http::StatusCode;
 use kv_proto::rewrite::REWRITE_BYTES_MAX;
 
-use crate::api::{errors::ApiError, problem::Problem};
-use crate::node::features::NOT_UPGRADED;
+use crate::{
+    api::{errors::ApiError, web::problem::Problem},
+    node::features::NOT_UPGRADED,
+};
 
 /// How much of a key a message has.
 const QUOTED_BYTES_MAX: usize = 2 << 10;

@@ -11,7 +11,7 @@ use super::{
     error::RewriteError,
     request::{Options, Rewrite},
 };
-use crate::api::problem::Problem;
+use crate::api::web::problem::Problem;
 
 const PART_OF: &str = "part_of";
 /// Authors that are read at a time.

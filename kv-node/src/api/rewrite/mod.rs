@@ -32,7 +32,11 @@ pub(super) use self::{
     report::{REPORTED_KEYS_MAX, describe, excerpt},
     request::{Later, Options, Part, Rewrite},
 };
-use super::{accounting::Purpose, calls::Consistency, errors::ApiError, problem::Problem, session::Session};
+use super::{
+    errors::ApiError,
+    request::{accounting::Purpose, calls::Consistency, session::Session},
+    web::problem::Problem,
+};
 use crate::format::protocol::Feature;
 
 /// How often a rewrite is planned if other writes overtake it.

@@ -12,7 +12,7 @@ use super::{
     error::{quoted, too_large},
     request::{Entry, Part, Rewrite},
 };
-use crate::api::{errors::ApiError, problem::Problem};
+use crate::api::{errors::ApiError, web::problem::Problem};
 
 /// What the query says about the body.
 pub(in crate::api) struct Import<'a> {

@@ -31,7 +31,11 @@ use tonic::{
 use tower::Service;
 
 use crate::{
-    api::{calls::Api, errors::ApiError, server::NextMessage, session::Session},
+    api::{
+        errors::ApiError,
+        request::{calls::Api, session::Session},
+        server::NextMessage,
+    },
     consensus::read_index::ReadBarrierError,
 };
 use body::{Batch, WatchBody};
@@ -120,7 +124,7 @@ async fn serve(
 
 /// Whether the client uses etcd's `WithRequireLeader`.
 pub(super) fn needs_leader(metadata: &MetadataMap) -> bool {
-    crate::api::session::needs_leader(metadata.as_ref())
+    crate::api::request::session::needs_leader(metadata.as_ref())
 }
 
 #[tonic::async_trait]

@@ -33,7 +33,7 @@ use crate::{
     api::{
         errors::ApiError,
         metrics::{StreamCall, code_name},
-        session::Session,
+        request::session::Session,
     },
     consensus::read_index::ReadBarrierError,
     telemetry::durations::WATCHES,

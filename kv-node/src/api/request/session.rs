@@ -27,13 +27,16 @@ use super::{
     accounting::{Account, Purpose, user_of},
     calls::{Api, Consistency},
     client::Client,
-    errors::ApiError,
-    large_responses::{admission::Claim, returned},
     leader_wait::LeaderWait,
 };
-use crate::format::types::AppliedCharter;
 use crate::{
-    consensus::read_index::ReadBarrierError, format::types::ProposeError, security::auth::Source,
+    api::{
+        errors::ApiError,
+        large_responses::{admission::Claim, returned},
+    },
+    consensus::read_index::ReadBarrierError,
+    format::types::{AppliedCharter, ProposeError},
+    security::auth::Source,
     telemetry::instruments::Meter,
 };
 
@@ -43,13 +46,13 @@ const TOKEN: HeaderName = HeaderName::from_static("token");
 const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 
 /// Whether the client prefers an error to waiting for a leader.
-pub(super) fn needs_leader(headers: &HeaderMap) -> bool {
+pub(in crate::api) fn needs_leader(headers: &HeaderMap) -> bool {
     headers.get(HAS_LEADER).is_some_and(|value| value == "true")
 }
 
 /// Access to the node for a single request, with the permissions of its caller.
 #[derive(Clone)]
-pub(super) struct Session {
+pub(in crate::api) struct Session {
     api: Api,
     credentials: Credentials,
     from: Source,
@@ -117,12 +120,12 @@ impl Deref for Session {
 
 impl Api {
     /// The session of a gRPC request.
-    pub(super) fn session<T>(&self, request: &tonic::Request<T>) -> Session {
+    pub(in crate::api) fn session<T>(&self, request: &tonic::Request<T>) -> Session {
         self.session_of(request.metadata().as_ref(), request.extensions())
     }
 
     /// The session of a request with these headers and extensions.
-    pub(super) fn session_of(&self, headers: &HeaderMap, extensions: &Extensions) -> Session {
+    pub(in crate::api) fn session_of(&self, headers: &HeaderMap, extensions: &Extensions) -> Session {
         let token = headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION));
         let credentials = match (token, extensions.get::<PeerCertificate>()) {
             (Some(token), _) => Credentials::Token(Arc::new(PresentedToken {
@@ -148,7 +151,7 @@ impl Session {
     /// Identifies the caller. An unknown token can be the result of a change that this node has not applied yet, so
     /// the node catches up before it rejects one. Without a quorum, the local state decides. Tokens are ignored while
     /// authentication is disabled.
-    pub(super) async fn caller(&self) -> Result<Caller, ApiError> {
+    pub(in crate::api) async fn caller(&self) -> Result<Caller, ApiError> {
         let token = match &self.credentials {
             Credentials::Nothing => return Ok(Caller::Anonymous),
             Credentials::Certificate(name) => return Ok(self.node().authenticator().certified(name)),
@@ -174,13 +177,13 @@ impl Session {
 
     /// Whether to refuse the request at once, because its client requires a leader and this node has long had none. If the request
     /// waited, the client's deadline could come first, and it would not learn that nothing was executed.
-    pub(super) fn lacks_leader(&self) -> bool {
+    pub(in crate::api) fn lacks_leader(&self) -> bool {
         self.needs_leader && self.node().is_leaderless()
     }
 
     /// Runs an operation that needs a leader. While it finds none, and so has done nothing, it is repeated for as long as the client
     /// should wait.
-    pub(super) async fn with_leader<T, E, F>(&self, operation: impl Fn() -> F) -> Result<T, ApiError>
+    pub(in crate::api) async fn with_leader<T, E, F>(&self, operation: impl Fn() -> F) -> Result<T, ApiError>
     where
         F: Future<Output = Result<T, E>>,
         ApiError: From<E>,
@@ -203,18 +206,18 @@ impl Session {
     }
 
     /// For how much longer than this node's other streams a watch that requires a leader stays open without one.
-    pub(super) fn watch_grace(&self) -> Duration {
+    pub(in crate::api) fn watch_grace(&self) -> Duration {
         self.leader_wait
             .watch_grace(self.node().inner.leadership.election())
     }
 
     /// Where the request comes from.
-    pub(super) fn source(&self) -> Source {
+    pub(in crate::api) fn source(&self) -> Source {
         self.from
     }
 
     /// The user's name, for log messages.
-    pub(super) async fn user(&self) -> String {
+    pub(in crate::api) async fn user(&self) -> String {
         match self.caller().await {
             Ok(Caller::User { name, .. }) => format!("{name:?}"),
             Ok(Caller::Node | Caller::Anonymous) | Err(_) => "anonymous".into(),
@@ -222,7 +225,7 @@ impl Session {
     }
 
     /// Who has sent the request, as far as that has been verified.
-    pub(super) fn account(&self) -> Account<'_> {
+    pub(in crate::api) fn account(&self) -> Account<'_> {
         let user = match &self.credentials {
             Credentials::Nothing => None,
             Credentials::Token(token) => token.caller.get().and_then(user_of),
@@ -237,13 +240,13 @@ impl Session {
 
     /// Returns an error if the caller lacks permission, according to the locally applied state. The audit log does not learn of it,
     /// so this is for checks that are repeated, or that only decide how much is shown.
-    pub(super) async fn check(&self, request: Request<'_>) -> Result<(), ApiError> {
+    pub(in crate::api) async fn check(&self, request: Request<'_>) -> Result<(), ApiError> {
         let caller = self.caller().await?;
         Ok(self.node().store().authorize(&caller, request)?)
     }
 
     /// Like [`Session::check`], and logs a refusal of this action. Reading keys counts as a read.
-    pub(super) async fn allow_as(&self, action: &str, request: Request<'_>) -> Result<(), ApiError> {
+    pub(in crate::api) async fn allow_as(&self, action: &str, request: Request<'_>) -> Result<(), ApiError> {
         let allowed = self.check(request).await;
         match (request, &allowed) {
             (Request::Read(keys), _) => self.account().read(action, keys, allowed.as_ref().err()),
@@ -254,7 +257,7 @@ impl Session {
     }
 
     /// Like [`Session::allow_as`], with the kind of the request as the action.
-    pub(super) async fn allow(&self, request: Request<'_>) -> Result<(), ApiError> {
+    pub(in crate::api) async fn allow(&self, request: Request<'_>) -> Result<(), ApiError> {
         let action = match request {
             Request::Read(_) => "watch",
             Request::LeaseRenew(_) => "lease_renew",
@@ -266,7 +269,7 @@ impl Session {
     }
 
     /// Returns an error if a write exceeds the size limit for requests.
-    pub(super) async fn check_size(&self, bytes: usize) -> Result<(), ApiError> {
+    pub(in crate::api) async fn check_size(&self, bytes: usize) -> Result<(), ApiError> {
         if bytes <= self.node().limits().max_request_bytes {
             return Ok(());
         }
@@ -292,13 +295,13 @@ impl Session {
     ///
     /// # Errors
     /// Also if this node has not had a quorum since its start.
-    pub(super) async fn allow_admin(&self, action: &str) -> Result<(), ApiError> {
+    pub(in crate::api) async fn allow_admin(&self, action: &str) -> Result<(), ApiError> {
         self.node().since_start(self.deadline()).await?;
         self.allow_as(action, Request::Admin).await
     }
 
     /// Like [`Session::range_for`], for a service that looks at a few keys itself.
-    pub(super) async fn range(
+    pub(in crate::api) async fn range(
         &self,
         range: &Range,
         consistency: Consistency,
@@ -307,7 +310,7 @@ impl Session {
     }
 
     /// Reads keys, once there is memory for the response. Returns the current revision and the result.
-    pub(super) async fn range_for(
+    pub(in crate::api) async fn range_for(
         &self,
         claim: &mut Claim,
         range: &Range,
@@ -325,7 +328,7 @@ impl Session {
     }
 
     /// Starts a read whose result is fetched in pieces.
-    pub(super) async fn range_pieces(
+    pub(in crate::api) async fn range_pieces(
         &self,
         claim: &mut Claim,
         range: &Range,
@@ -342,7 +345,7 @@ impl Session {
 
     /// The current revision and the IDs of all leases, ordered by expiry as in etcd. The caller must be allowed to
     /// read every key that is attached to a lease.
-    pub(super) async fn leases(&self) -> Result<(i64, Vec<i64>), ApiError> {
+    pub(in crate::api) async fn leases(&self) -> Result<(i64, Vec<i64>), ApiError> {
         self.with_leader(|| self.wait_until_readable(Consistency::Linearizable))
             .await?;
         let caller = self.caller().await?;
@@ -364,7 +367,7 @@ impl Session {
     }
 
     /// Lists one level of a hierarchy of keys. Returns the current revision as well.
-    pub(super) async fn level(
+    pub(in crate::api) async fn level(
         &self,
         request: &LevelRequest<'_>,
         consistency: Consistency,
@@ -384,7 +387,7 @@ impl Session {
     }
 
     /// Runs a read-only transaction. It does not go through the log.
-    pub(super) async fn read_txn(
+    pub(in crate::api) async fn read_txn(
         &self,
         claim: &mut Claim,
         txn: Txn,
@@ -400,7 +403,7 @@ impl Session {
     }
 
     /// Waits until there is memory for the response to a command, if that can contain many keys.
-    pub(super) async fn reserve(&self, claim: &mut Claim, command: &Command) -> Result<(), ApiError> {
+    pub(in crate::api) async fn reserve(&self, claim: &mut Claim, command: &Command) -> Result<(), ApiError> {
         if !returned::may_be_many(command) {
             return Ok(());
         }
@@ -418,7 +421,7 @@ impl Session {
     }
 
     /// Proposes a valid command as it is. `purpose` is for the audit log and the history.
-    pub(super) async fn propose_by(
+    pub(in crate::api) async fn propose_by(
         &self,
         caller: Caller,
         purpose: Option<Purpose<'_>>,
@@ -446,7 +449,7 @@ impl Session {
     }
 
     /// Proposes a command. Returns the revision after it, and the response.
-    pub(super) async fn propose(&self, command: Command) -> Result<(i64, Response), ApiError> {
+    pub(in crate::api) async fn propose(&self, command: Command) -> Result<(i64, Response), ApiError> {
         let measured = Measured::write(self);
         let caller = self.writer(&command).await?;
         // Authentication is disabled here, but this node may not have applied yet that it was enabled. The command is then rejected, although
@@ -465,7 +468,7 @@ impl Session {
     }
 
     /// Proposes a fence that fails if the charter has changed.
-    pub(super) async fn fence(&self, seen: &AppliedCharter, fence: Command) -> Result<(), ApiError> {
+    pub(in crate::api) async fn fence(&self, seen: &AppliedCharter, fence: Command) -> Result<(), ApiError> {
         let node = self.node();
         let fence = node.sent(fence.clone(), self.writer(&fence).await?, self.from.to_address());
         let pending = self.account().write(None, &fence);

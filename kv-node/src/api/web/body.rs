@@ -18,7 +18,7 @@ const STANDSTILL_MAX: Duration = Duration::from_secs(5);
 
 /// Why a body could not be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum BodyError {
+pub(in crate::api) enum BodyError {
     /// The body is larger than the limit.
     TooLarge,
     /// The connection ended before the body was complete.
@@ -28,7 +28,11 @@ pub(super) enum BodyError {
 }
 
 /// Reads a complete body. What has arrived extends the deadline, so a slow link is enough, but a client that trickles is not.
-pub(super) async fn whole(mut body: Body, bytes_max: usize, deadline: Instant) -> Result<Bytes, BodyError> {
+pub(in crate::api) async fn whole(
+    mut body: Body,
+    bytes_max: usize,
+    deadline: Instant,
+) -> Result<Bytes, BodyError> {
     let mut pieces = Vec::<Bytes>::new();
     let mut bytes = 0;
     loop {

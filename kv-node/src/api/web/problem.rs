@@ -10,14 +10,12 @@ use axum::{
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use serde_json::{Map, Value, json};
 
-use super::{
-    body::BodyError,
-    errors::{ApiError, Executed, Row},
-};
+use super::body::BodyError;
+use crate::api::errors::{ApiError, Executed, Row};
 
 /// An error response.
 #[derive(Debug)]
-pub(super) struct Problem {
+pub(in crate::api) struct Problem {
     status: StatusCode,
     name: &'static str,
     message: String,
@@ -28,7 +26,7 @@ pub(super) struct Problem {
 
 impl Problem {
     /// An error that is not in the table of errors. The request was not executed.
-    pub(super) fn new(status: StatusCode, name: &'static str, message: impl Into<String>) -> Problem {
+    pub(in crate::api) fn new(status: StatusCode, name: &'static str, message: impl Into<String>) -> Problem {
         Problem {
             status,
             name,
@@ -40,47 +38,47 @@ impl Problem {
     }
 
     /// An invalid request.
-    pub(super) fn bad_request(name: &'static str, message: impl Into<String>) -> Problem {
+    pub(in crate::api) fn bad_request(name: &'static str, message: impl Into<String>) -> Problem {
         Problem::new(StatusCode::BAD_REQUEST, name, message)
     }
 
     /// A method that the path does not support. `allowed` lists those that it does.
-    pub(super) fn method_not_allowed(method: &Method, allowed: &'static str) -> Problem {
+    pub(in crate::api) fn method_not_allowed(method: &Method, allowed: &'static str) -> Problem {
         let message = format!("{method} is not allowed here; use {allowed}");
         Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", message)
             .header(header::ALLOW, HeaderValue::from_static(allowed))
     }
 
     /// The name that programs can test for.
-    pub(super) fn name(&self) -> &'static str {
+    pub(in crate::api) fn name(&self) -> &'static str {
         self.name
     }
 
     /// Whether the request has certainly changed nothing.
-    pub(super) fn is_not_executed(&self) -> bool {
+    pub(in crate::api) fn is_not_executed(&self) -> bool {
         matches!(self.executed, Executed::No)
     }
 
     /// Adds a header.
-    pub(super) fn header(mut self, name: HeaderName, value: HeaderValue) -> Problem {
+    pub(in crate::api) fn header(mut self, name: HeaderName, value: HeaderValue) -> Problem {
         self.headers.push((name, value));
         self
     }
 
     /// Adds a field to the JSON.
-    pub(super) fn with_field(mut self, name: &str, value: impl Into<Value>) -> Problem {
+    pub(in crate::api) fn with_field(mut self, name: &str, value: impl Into<Value>) -> Problem {
         self.fields.insert(name.into(), value.into());
         self
     }
 }
 
 /// The header that must accompany the status 401. Unlike `Basic`, this scheme makes no browser ask for a password.
-pub(super) fn challenge(status: StatusCode) -> Option<[(HeaderName, &'static str); 1]> {
+pub(in crate::api) fn challenge(status: StatusCode) -> Option<[(HeaderName, &'static str); 1]> {
     (status == StatusCode::UNAUTHORIZED).then_some([(header::WWW_AUTHENTICATE, "Bearer realm=\"quorate\"")])
 }
 
 /// The response to a method that a route does not support. The router adds the header `Allow`.
-pub(super) async fn wrong_method(method: Method) -> Problem {
+pub(in crate::api) async fn wrong_method(method: Method) -> Problem {
     let message = format!("{method} is not allowed here; see the Allow header");
     Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", message)
 }

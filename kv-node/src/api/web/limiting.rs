@@ -27,7 +27,7 @@ const STRICT: [&str; 4] = ["/v1/kv", "/v1/undo", "/v1/revert", "/v1/import"];
 const EMPTY_BYTES_MAX: usize = 1 << 10;
 
 /// Checks the headers and the query of a request.
-pub(super) async fn guard(request: Request, next: Next) -> Response {
+pub(in crate::api) async fn guard(request: Request, next: Next) -> Response {
     match refusal(&request) {
         None => next.run(request).await,
         Some(why) => Problem::bad_request("not_supported", why).into_response(),
@@ -35,16 +35,16 @@ pub(super) async fn guard(request: Request, next: Next) -> Response {
 }
 
 /// What [`guard`] would say, for routes whose errors have another format.
-pub(super) fn refusal(request: &Request) -> Option<String> {
+pub(in crate::api) fn refusal(request: &Request) -> Option<String> {
     ignored(request).map(|what| unsupported(&what))
 }
 
-pub(super) fn unsupported(what: &str) -> String {
+pub(in crate::api) fn unsupported(what: &str) -> String {
     format!("{what} is not supported here, so nothing was written")
 }
 
 /// Whether a parameter or field asks for a dry run, as our own routes, Kubernetes or a command line spell that.
-pub(super) fn is_dry_run(name: &str) -> bool {
+pub(in crate::api) fn is_dry_run(name: &str) -> bool {
     ["dry_run", "dry-run", "dryrun"]
         .iter()
         .any(|known| name.eq_ignore_ascii_case(known))
@@ -72,7 +72,7 @@ fn ignored(request: &Request) -> Option<String> {
 }
 
 /// For a write that takes all its parameters from the query. Libraries send `{}` or `null` if they have nothing to say.
-pub(super) async fn refuse_body(body: Body, deadline: Instant) -> Result<(), Problem> {
+pub(in crate::api) async fn refuse_body(body: Body, deadline: Instant) -> Result<(), Problem> {
     match body::whole(body, EMPTY_BYTES_MAX, deadline).await {
         Ok(body) if matches!(body.trim_ascii(), b"" | b"{}" | b"null") => Ok(()),
         Ok(_) | Err(body::BodyError::TooLarge) => Err(Problem::bad_request(

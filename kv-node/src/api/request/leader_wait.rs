@@ -11,7 +11,8 @@ use std::time::Duration;
 use http::HeaderMap;
 use tokio::time::Instant;
 
-use super::{client::Client, large_responses::admission::time_left};
+use super::client::Client;
+use crate::api::large_responses::admission::time_left;
 
 /// An attempt of the Go client waits for this fraction of the time left. Its attempts then last for a deadline of several minutes.
 const GO_SHARE: u32 = 12;
@@ -23,14 +24,14 @@ const GO_REPEAT_MIN: Duration = Duration::from_millis(250);
 
 /// The client of a request, and its deadline.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct LeaderWait {
+pub(in crate::api) struct LeaderWait {
     client: Client,
     /// When the request arrived, and the time that its client had left then.
     timeout: Option<(Instant, Duration)>,
 }
 
 impl LeaderWait {
-    pub(super) fn new(client: Client, headers: &HeaderMap) -> LeaderWait {
+    pub(in crate::api) fn new(client: Client, headers: &HeaderMap) -> LeaderWait {
         LeaderWait {
             client,
             timeout: time_left(headers).map(|left| (Instant::now(), left)),
@@ -38,7 +39,7 @@ impl LeaderWait {
     }
 
     /// Until when an operation that `began` then waits for a leader. `longest` is the time for which etcd would hold it.
-    pub(super) fn until(self, began: Instant, longest: Duration) -> Instant {
+    pub(in crate::api) fn until(self, began: Instant, longest: Duration) -> Instant {
         let (from, wait) = match (self.client, self.timeout) {
             (Client::Quorate | Client::Http, _) => (began, Duration::ZERO),
             (Client::EtcdGo | Client::Grpc, None) => (began, longest),
@@ -52,7 +53,7 @@ impl LeaderWait {
 
     /// etcd ends a watch that requires a leader after three to five election timeouts without one, and its clients do not resume it. Streams
     /// end after three here, so those clients get two more.
-    pub(super) fn watch_grace(self, election: Duration) -> Duration {
+    pub(in crate::api) fn watch_grace(self, election: Duration) -> Duration {
         match self.client {
             Client::EtcdGo | Client::Grpc => 2 * election,
             Client::Quorate | Client::Http => Duration::ZERO,
@@ -60,7 +61,7 @@ impl LeaderWait {
     }
 
     /// Whether the client would repeat a refused write in time, if it is told to.
-    pub(super) fn can_repeat_write(self, now: Instant) -> bool {
+    pub(in crate::api) fn can_repeat_write(self, now: Instant) -> bool {
         let has_time =
             |(arrived, left): (Instant, Duration)| left.saturating_sub(now - arrived) >= GO_REPEAT_MIN;
         self.client == Client::EtcdGo && self.timeout.is_none_or(has_time)

@@ -11,17 +11,18 @@ use tonic_health::pb::{
     health_server::{Health, HealthServer},
 };
 
-use super::{calls::Api, probes};
+use super::probes;
+use crate::api::request::calls::Api;
 
 /// How often a watched state is checked.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The service. Everybody may call it, as `/livez`.
-pub(super) fn service(api: &Api) -> HealthServer<HealthService> {
+pub(in crate::api) fn service(api: &Api) -> HealthServer<HealthService> {
     HealthServer::new(HealthService(api.clone()))
 }
 
-pub(super) struct HealthService(Api);
+pub(in crate::api) struct HealthService(Api);
 
 /// etcd only knows the state of the whole server, which has no name.
 async fn state(api: &Api, service: &str) -> ServingStatus {

@@ -20,15 +20,16 @@ use tower::ServiceExt;
 
 use super::{
     ClientPort,
-    client::Client,
-    event_source, gateway,
+    admin::probes,
+    gateway,
     large_responses::admission::time_left,
-    leader_wait::LeaderWait,
-    probes,
-    session::needs_leader,
-    starting::{self, Obstacle},
+    request::{client::Client, leader_wait::LeaderWait, session::needs_leader},
+    web::event_source,
 };
 use crate::node::Node;
+use starting::Obstacle;
+
+mod starting;
 
 /// How long a call waits if its client would try again, and may have further endpoints.
 const BRIEF_WAIT: Duration = Duration::from_millis(50);

@@ -9,16 +9,16 @@ use http::{HeaderValue, Method, StatusCode, header};
 const MEDIA_TYPE: &str = "text/event-stream";
 
 /// Disables nginx's response buffering, which would delay the messages of a stream. Set on every stream.
-pub(super) const UNBUFFERED: [(&str, &str); 1] = [("x-accel-buffering", "no")];
+pub(in crate::api) const UNBUFFERED: [(&str, &str); 1] = [("x-accel-buffering", "no")];
 
 /// Whether a request accepts nothing but server-sent events, like that of an `EventSource`.
-pub(super) fn is_asking(request: &Request) -> bool {
+pub(in crate::api) fn is_asking(request: &Request) -> bool {
     let accepted = request.headers().get(header::ACCEPT);
     request.method() == Method::GET && accepted.is_some_and(|accepted| accepted == MEDIA_TYPE)
 }
 
 /// Turns a transient error into a stream without events. The error's line of JSON becomes a comment.
-pub(super) fn prompt_reconnect(response: Response) -> Response {
+pub(in crate::api) fn prompt_reconnect(response: Response) -> Response {
     let will_pass = [
         StatusCode::TOO_MANY_REQUESTS,
         StatusCode::SERVICE_UNAVAILABLE,

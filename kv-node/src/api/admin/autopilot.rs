@@ -11,11 +11,13 @@ use axum::{
 use http::{Request, StatusCode};
 use kv_core::Request as Asked;
 
-use super::{calls::Api, errors::ApiError, problem::Problem};
-use crate::cluster::membership::{changes::ChangeError, report::NoReport};
+use crate::{
+    api::{errors::ApiError, request::calls::Api, web::problem::Problem},
+    cluster::membership::{changes::ChangeError, report::NoReport},
+};
 
 /// The route.
-pub(super) fn router() -> Router<Api> {
+pub(in crate::api) fn router() -> Router<Api> {
     Router::new().route("/v1/cluster/autopilot", get(serve))
 }
 

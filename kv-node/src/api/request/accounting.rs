@@ -2,8 +2,8 @@
 
 use kv_core::{Caller, Command, Error, KeyRange, Op, Response, Txn};
 
-use super::errors::{ApiError, Executed};
 use crate::{
+    api::errors::{ApiError, Executed},
     node::Node,
     security::auth::Source,
     telemetry::audit::{Keys, Line, Operation},
@@ -13,24 +13,24 @@ use crate::{
 const OPERATIONS_MAX: usize = 128;
 
 /// Who has sent a request to a node.
-pub(super) struct Account<'a> {
-    pub(super) node: &'a Node,
+pub(in crate::api) struct Account<'a> {
+    pub(in crate::api) node: &'a Node,
     /// The name of the user, if its credentials have been verified.
-    pub(super) user: Option<&'a str>,
-    pub(super) from: Source,
+    pub(in crate::api) user: Option<&'a str>,
+    pub(in crate::api) from: Source,
 }
 
 /// What a transaction is for, if the node has made it for a client.
 #[derive(Clone, Copy)]
-pub(super) struct Purpose<'a> {
-    pub(super) action: &'static str,
-    pub(super) detail: &'a str,
+pub(in crate::api) struct Purpose<'a> {
+    pub(in crate::api) action: &'static str,
+    pub(in crate::api) detail: &'a str,
     /// What follows the author's address in the history.
-    pub(super) mark: &'a str,
+    pub(in crate::api) mark: &'a str,
 }
 
 /// The name of a caller.
-pub(super) fn user_of(caller: &Caller) -> Option<&str> {
+pub(in crate::api) fn user_of(caller: &Caller) -> Option<&str> {
     match caller {
         Caller::User { name, .. } => Some(name),
         Caller::Node | Caller::Anonymous => None,
@@ -49,7 +49,12 @@ impl<'a> Account<'a> {
     }
 
     /// Writes a line to the audit log, if there is one. `describe` adds what was asked for.
-    pub(super) fn log(&self, action: &str, error: Option<&ApiError>, describe: impl FnOnce(&mut Line<'_>)) {
+    pub(in crate::api) fn log(
+        &self,
+        action: &str,
+        error: Option<&ApiError>,
+        describe: impl FnOnce(&mut Line<'_>),
+    ) {
         let Some(audit) = self.node.audit() else { return };
         let (address, through) = self.from.client_and_proxy();
         let row = error.map(ApiError::row);
@@ -71,7 +76,7 @@ impl<'a> Account<'a> {
     }
 
     /// Notes a request that reads keys. It is logged if it is denied, or if reads are.
-    pub(super) fn read(&self, action: &str, keys: KeyRange<'_>, error: Option<&ApiError>) {
+    pub(in crate::api) fn read(&self, action: &str, keys: KeyRange<'_>, error: Option<&ApiError>) {
         let (key, range_end) = match keys {
             KeyRange::One(key) => (key, &[][..]),
             KeyRange::From(key) => (key, &[0][..]),
@@ -87,7 +92,7 @@ impl<'a> Account<'a> {
     }
 
     /// Like [`Account::read`], for a read-only transaction.
-    pub(super) fn read_txn(&self, txn: &Txn, error: Option<&ApiError>) {
+    pub(in crate::api) fn read_txn(&self, txn: &Txn, error: Option<&ApiError>) {
         self.count(first_key(txn), false);
         if self.logs_read(error) {
             self.log("txn", error, |line| list(txn, None, line));
@@ -95,7 +100,7 @@ impl<'a> Account<'a> {
     }
 
     /// Notes the keys whose values a report shows.
-    pub(super) fn shown<'k>(&self, action: &str, detail: &str, keys: impl Iterator<Item = &'k [u8]>) {
+    pub(in crate::api) fn shown<'k>(&self, action: &str, detail: &str, keys: impl Iterator<Item = &'k [u8]>) {
         self.count(None, false);
         if self.logs_read(None) {
             self.log(action, None, |line| {
@@ -116,7 +121,11 @@ impl<'a> Account<'a> {
     }
 
     /// Notes a write that is about to be proposed.
-    pub(super) fn write(self, purpose: Option<Purpose<'a>>, command: &'a Command) -> PendingWrite<'a> {
+    pub(in crate::api) fn write(
+        self,
+        purpose: Option<Purpose<'a>>,
+        command: &'a Command,
+    ) -> PendingWrite<'a> {
         let key = match command.bare() {
             Command::Put(put) => Some(&put.key[..]),
             Command::DeleteRange(delete) => Some(&delete.key[..]),
@@ -129,10 +138,10 @@ impl<'a> Account<'a> {
 }
 
 /// A write that has no line yet. If its client goes away, it may still be executed, so it gets one when this is dropped.
-pub(super) struct PendingWrite<'a>(Option<(Account<'a>, Option<Purpose<'a>>, &'a Command)>);
+pub(in crate::api) struct PendingWrite<'a>(Option<(Account<'a>, Option<Purpose<'a>>, &'a Command)>);
 
 impl PendingWrite<'_> {
-    pub(super) fn end(mut self, result: Result<&(i64, Response), &ApiError>) {
+    pub(in crate::api) fn end(mut self, result: Result<&(i64, Response), &ApiError>) {
         let has_purpose = self.0.as_ref().is_some_and(|(_, purpose, _)| purpose.is_some());
         match result {
             // The node generated the comparisons of this transaction, so the client sees their failure as an error.

@@ -6,13 +6,16 @@ use kv_core::{Caller, Range, RangeResult, Response, Txn};
 
 use super::{
     calls::{Api, Consistency},
-    errors::ApiError,
-    large_responses::admission::Claim,
     session::Session,
 };
+use crate::api::{errors::ApiError, large_responses::admission::Claim};
 
 /// Reads the first half of a range earlier than the second one.
-pub(super) async fn torn(api: &Api, caller: &Caller, range: &Range) -> Result<(i64, RangeResult), ApiError> {
+pub(in crate::api) async fn torn(
+    api: &Api,
+    caller: &Caller,
+    range: &Range,
+) -> Result<(i64, RangeResult), ApiError> {
     if range.range_end.is_empty() {
         return api.range_by(caller, range).await;
     }
@@ -29,7 +32,7 @@ pub(super) async fn torn(api: &Api, caller: &Caller, range: &Range) -> Result<(i
 }
 
 /// Evaluates the compares of a transaction before it is proposed.
-pub(super) async fn compared(session: &Session, txn: Txn) -> Result<Txn, ApiError> {
+pub(in crate::api) async fn compared(session: &Session, txn: Txn) -> Result<Txn, ApiError> {
     let compares = Txn {
         compare: txn.compare.clone(),
         ..Txn::default()

@@ -9,7 +9,7 @@ use crate::security::auth::Source;
 
 /// The kinds of clients, by how they react to errors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Client {
+pub(in crate::api) enum Client {
     /// etcd's client library for Go, which Kubernetes and etcdctl use.
     EtcdGo,
     /// Our own library.
@@ -21,7 +21,7 @@ pub(super) enum Client {
 }
 
 impl Client {
-    pub(super) fn of(headers: &HeaderMap) -> Client {
+    pub(in crate::api) fn of(headers: &HeaderMap) -> Client {
         let content_type = headers.get(CONTENT_TYPE);
         if !content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
             Client::Http
@@ -37,7 +37,7 @@ impl Client {
 
     /// The client of a call that has reached one of etcd's services. The JSON gateway calls those without a user agent, and adds the
     /// [`Source`] of its client. It counts as [`Client::Grpc`], because programs written for etcd use it.
-    pub(super) fn of_call(headers: &HeaderMap, extensions: &Extensions) -> Client {
+    pub(in crate::api) fn of_call(headers: &HeaderMap, extensions: &Extensions) -> Client {
         match Client::of(headers) {
             Client::Quorate if extensions.get::<Source>().is_some() => Client::Grpc,
             client => client,

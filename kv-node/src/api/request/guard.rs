@@ -13,14 +13,17 @@ use kv_core::Request as Asked;
 use kv_proto::{Method, Service};
 use tonic::Status;
 
-use super::{body::whole, calls::Api, gateway::unread};
-use crate::consensus::read_index::ReadBarrierError;
+use super::calls::Api;
+use crate::{
+    api::{gateway::unread, web::body::whole},
+    consensus::read_index::ReadBarrierError,
+};
 
 /// The prefix of gRPC's health service, which is not one of etcd's.
 const HEALTH: &str = "/grpc.health.v1.Health/";
 
 /// Rejects the request if the caller may not call the method.
-pub(super) async fn guard(State(api): State<Api>, request: Request, next: Next) -> Response {
+pub(in crate::api) async fn guard(State(api): State<Api>, request: Request, next: Next) -> Response {
     let Some(asked) = asked(request.uri().path()) else {
         return next.run(request).await;
     };

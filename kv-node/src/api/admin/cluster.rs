@@ -31,14 +31,12 @@ use kv_core::{Command, DeleteRange, Put, Request as Asked};
 use tokio::{task::JoinHandle, time::Instant};
 use tonic::Code;
 
-use super::{
-    calls::Api,
-    errors::{ApiError, Executed},
-    event_source::UNBUFFERED,
-    problem::Problem,
-    session::Session,
-};
 use crate::{
+    api::{
+        errors::{ApiError, Executed},
+        request::{calls::Api, session::Session},
+        web::{event_source::UNBUFFERED, problem::Problem},
+    },
     consensus::write::forward::followed,
     format::types::ProposeError,
     overview::{Overview, ReportJson, Write},
@@ -67,7 +65,7 @@ struct Cluster {
 }
 
 /// The routes.
-pub(super) fn router(api: Api, overview: Overview) -> Router {
+pub(in crate::api) fn router(api: Api, overview: Overview) -> Router {
     Router::new()
         .route("/v1/cluster", get(report))
         .route("/v1/cluster/events", get(events))

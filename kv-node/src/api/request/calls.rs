@@ -16,17 +16,18 @@ use tokio::{
     time::Instant,
 };
 
-use super::{
-    errors::{ApiError, UpkeepError},
-    large_responses::{
-        Turns,
-        admission::{Admission, Claim},
-        returned,
-    },
-    version::{EtcdProfile, EtcdVersion},
-};
 use crate::{
-    api::{metrics::Metrics, server::memory},
+    api::{
+        admin::version::{EtcdProfile, EtcdVersion},
+        errors::{ApiError, UpkeepError},
+        large_responses::{
+            Turns,
+            admission::{Admission, Claim},
+            returned,
+        },
+        metrics::Metrics,
+        server::memory,
+    },
     consensus::read_index::ReadBarrierError,
     format::types::ProposeError,
     node::Node,
@@ -34,13 +35,12 @@ use crate::{
         blocking::{block_in_place, spawn_blocking},
         shared::Shared,
     },
-    telemetry::durations,
-    telemetry::operations::Operations,
+    telemetry::{durations, operations::Operations},
 };
 
 /// The node as seen by the services. Clones share it.
 #[derive(Clone)]
-pub(super) struct Api(Shared<ApiInner>);
+pub(in crate::api) struct Api(Shared<ApiInner>);
 
 struct ApiInner {
     node: Node,
@@ -76,7 +76,7 @@ const OVERHEAD_BYTES: usize = 512 << 10;
 
 /// The consistency of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Consistency {
+pub(in crate::api) enum Consistency {
     /// The read sees everything that any node acknowledged before it began. This needs a quorum.
     #[default]
     Linearizable,
@@ -86,7 +86,7 @@ pub(super) enum Consistency {
 
 impl Consistency {
     /// Converts etcd's flag `serializable`.
-    pub(super) fn of(serializable: bool) -> Consistency {
+    pub(in crate::api) fn of(serializable: bool) -> Consistency {
         if serializable {
             Consistency::Serializable
         } else {
@@ -96,7 +96,7 @@ impl Consistency {
 }
 
 impl Api {
-    pub(super) fn new(node: Node, profile: EtcdProfile) -> Api {
+    pub(in crate::api) fn new(node: Node, profile: EtcdProfile) -> Api {
         let identity = node.identity();
         let metrics = Metrics::new(&node, profile);
         Api(Shared::new(ApiInner {
@@ -116,16 +116,16 @@ impl Api {
         }))
     }
 
-    pub(super) fn node(&self) -> &Node {
+    pub(in crate::api) fn node(&self) -> &Node {
         &self.0.node
     }
 
-    pub(super) fn metrics(&self) -> &Metrics {
+    pub(in crate::api) fn metrics(&self) -> &Metrics {
         &self.0.metrics
     }
 
     /// A response header at a revision.
-    pub(super) fn header(&self, revision: i64) -> ResponseHeader {
+    pub(in crate::api) fn header(&self, revision: i64) -> ResponseHeader {
         ResponseHeader {
             cluster_id: self.0.cluster_id,
             member_id: self.0.member_id,
@@ -135,22 +135,22 @@ impl Api {
     }
 
     /// Deadline for a request that starts now.
-    pub(super) fn deadline(&self) -> Instant {
+    pub(in crate::api) fn deadline(&self) -> Instant {
         Instant::now() + self.0.node.limits().request_timeout
     }
 
     /// Size limit for incoming messages and for fragments of watch responses, in bytes.
-    pub(super) fn message_bytes_max(&self) -> usize {
+    pub(in crate::api) fn message_bytes_max(&self) -> usize {
         self.node().limits().max_request_bytes + OVERHEAD_BYTES
     }
 
     /// Waits until this node has applied everything acknowledged before the call.
-    pub(super) async fn barrier(&self) -> Result<(), ApiError> {
+    pub(in crate::api) async fn barrier(&self) -> Result<(), ApiError> {
         Ok(self.0.node.read_barrier(self.deadline()).await?)
     }
 
     /// Waits until this node can serve a read with this consistency.
-    pub(super) async fn wait_until_readable(&self, consistency: Consistency) -> Result<(), ApiError> {
+    pub(in crate::api) async fn wait_until_readable(&self, consistency: Consistency) -> Result<(), ApiError> {
         match consistency {
             Consistency::Linearizable => {
                 self.barrier().await?;
@@ -161,7 +161,7 @@ impl Api {
     }
 
     /// Fails on a standby, whose source may have newer data. The node must have caught up with its leader.
-    pub(super) fn require_primary(&self) -> Result<(), ApiError> {
+    pub(in crate::api) fn require_primary(&self) -> Result<(), ApiError> {
         if self.0.node.is_standby() || self.0.node.awaits_source() {
             Err(ApiError::not_promoted())
         } else {
@@ -171,7 +171,7 @@ impl Api {
 
     /// For a stream that must not miss writes: waits for an election in progress, and fails if the stream would end at once, see
     /// [`Api::cut_off`].
-    pub(super) async fn require_leader(&self) -> Result<(), ApiError> {
+    pub(in crate::api) async fn require_leader(&self) -> Result<(), ApiError> {
         if !self.0.node.is_led().await {
             return Err(ReadBarrierError::NoLeader.into());
         }
@@ -184,7 +184,7 @@ impl Api {
 
     /// Resolves, with the reason, once writes may go on without this node: another cluster has taken over, or the node has lost its leader,
     /// and has not found one within `grace`.
-    pub(super) fn cut_off(&self, grace: Duration) -> BoxFuture<'static, ApiError> {
+    pub(in crate::api) fn cut_off(&self, grace: Duration) -> BoxFuture<'static, ApiError> {
         let node = self.0.node.clone();
         Box::pin(async move {
             // The sender lives as long as the node.
@@ -207,7 +207,7 @@ impl Api {
     }
 
     /// Like [`Api::cut_off`], and also once this node no longer stores what its leader commits. It can still renew leases then.
-    pub(super) fn misses_changes(&self, grace: Duration) -> BoxFuture<'static, ApiError> {
+    pub(in crate::api) fn misses_changes(&self, grace: Duration) -> BoxFuture<'static, ApiError> {
         let cut_off = self.cut_off(grace);
         let left_behind = self.left_behind();
         Box::pin(async move {
@@ -221,7 +221,7 @@ impl Api {
 
     /// Resolves once this node knows that the cluster commits entries which it does not store or apply. After the error, etcd's client
     /// resumes its watches on another member.
-    pub(super) fn left_behind(&self) -> BoxFuture<'static, ApiError> {
+    pub(in crate::api) fn left_behind(&self) -> BoxFuture<'static, ApiError> {
         let mut left_behind = self.0.node.inner.leadership.serving().left_behind.subscribe();
         // The sender lives as long as the node.
         let node = self.0.node.clone();
@@ -233,34 +233,34 @@ impl Api {
     }
 
     /// Limits for commands and transactions.
-    pub(super) fn core_limits(&self) -> &kv_core::Limits {
+    pub(in crate::api) fn core_limits(&self) -> &kv_core::Limits {
         &self.0.core_limits
     }
 
     /// The release of etcd that the node reports.
-    pub(super) fn version(&self) -> EtcdVersion {
+    pub(in crate::api) fn version(&self) -> EtcdVersion {
         self.0.version
     }
 
     /// The turns of clients that request large responses.
-    pub(super) fn turns(&self) -> &Turns {
+    pub(in crate::api) fn turns(&self) -> &Turns {
         &self.0.turns
     }
 
     /// Runs a read that may return many keys, without blocking other tasks of this thread.
-    pub(super) async fn scan<T>(&self, read: impl FnOnce() -> T) -> T {
+    pub(in crate::api) async fn scan<T>(&self, read: impl FnOnce() -> T) -> T {
         // The semaphore is never closed.
         let _permit = self.0.scans.acquire().await;
         block_in_place(read)
     }
 
     /// Waits until another undo, revert or import may run.
-    pub(super) async fn turn_to_rewrite(&self) -> Result<SemaphorePermit<'_>, ApiError> {
+    pub(in crate::api) async fn turn_to_rewrite(&self) -> Result<SemaphorePermit<'_>, ApiError> {
         self.turn(&self.0.rewrites).await
     }
 
     /// Waits until another import may be read. A slow client must not hold a turn to rewrite meanwhile.
-    pub(super) async fn turn_to_upload(&self) -> Result<SemaphorePermit<'_>, ApiError> {
+    pub(in crate::api) async fn turn_to_upload(&self) -> Result<SemaphorePermit<'_>, ApiError> {
         self.turn(&self.0.uploads).await
     }
 
@@ -296,7 +296,7 @@ impl Api {
     }
 
     /// Like [`Api::range_for`], for a result that no client receives.
-    pub(super) async fn range_by(
+    pub(in crate::api) async fn range_by(
         &self,
         caller: &Caller,
         range: &Range,
@@ -305,7 +305,7 @@ impl Api {
     }
 
     /// Reads a validated range, with the caller's permissions. Returns the current revision and the result.
-    pub(super) async fn range_for(
+    pub(in crate::api) async fn range_for(
         &self,
         claim: &mut Claim,
         caller: &Caller,
@@ -329,7 +329,7 @@ impl Api {
     }
 
     /// Plans a validated range that is fetched in pieces, with the caller's permissions.
-    pub(super) async fn range_pieces_for(
+    pub(in crate::api) async fn range_pieces_for(
         &self,
         claim: &mut Claim,
         caller: &Caller,
@@ -344,7 +344,7 @@ impl Api {
     }
 
     /// Runs a validated read-only transaction, with the caller's permissions.
-    pub(super) async fn read_txn_for(
+    pub(in crate::api) async fn read_txn_for(
         &self,
         claim: &mut Claim,
         caller: &Caller,
@@ -358,7 +358,7 @@ impl Api {
     }
 
     /// Waits until there is memory for the keys that a validated command would return now.
-    pub(super) async fn reserve_for(
+    pub(in crate::api) async fn reserve_for(
         &self,
         claim: &mut Claim,
         caller: &Caller,
@@ -372,7 +372,7 @@ impl Api {
     }
 
     /// Proposes a validated command with its caller, see [`Node::sent`]. Returns the revision after it, and the response.
-    pub(super) async fn propose_sent(&self, command: &Command) -> Result<(i64, Response), ApiError> {
+    pub(in crate::api) async fn propose_sent(&self, command: &Command) -> Result<(i64, Response), ApiError> {
         self.0.node.hub().priority().yield_to_watches().await;
         self.0.node.check_values(command)?;
         let proposed = self.0.node.propose_sent(command, self.deadline()).await;
@@ -381,14 +381,14 @@ impl Api {
     }
 
     /// Waits until this node has removed everything that was compacted before the call.
-    pub(super) async fn swept(&self) -> Result<(), ApiError> {
+    pub(in crate::api) async fn swept(&self) -> Result<(), ApiError> {
         // The compaction may not have been applied on this node yet.
         self.barrier().await?;
         self.sweep().await
     }
 
     /// Removes compacted revisions from disk. Waits a few seconds for open snapshots.
-    pub(super) async fn sweep(&self) -> Result<(), ApiError> {
+    pub(in crate::api) async fn sweep(&self) -> Result<(), ApiError> {
         self.0.node.inner.space.make_room().await;
         let patient_until = Instant::now() + READER_WAIT_MAX;
         loop {

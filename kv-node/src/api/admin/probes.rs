@@ -24,12 +24,14 @@ use kv_core::{Alarm, AlarmKind, Caller};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{
-    calls::{Api, Consistency},
-    errors::{ApiError, Executed},
-    problem::Problem,
+use crate::{
+    api::{
+        errors::{ApiError, Executed},
+        request::calls::{Api, Consistency},
+        web::problem::Problem,
+    },
+    cluster::{control::CLIENT_PORT, status::Check},
 };
-use crate::cluster::{control::CLIENT_PORT, status::Check};
 
 /// The paths that the response to an unknown path lists.
 const PATHS: [&str; 19] = [
@@ -58,7 +60,7 @@ const PATHS: [&str; 19] = [
 const NON_LEARNER: &str = "non_learner";
 
 /// The operational endpoints.
-pub(super) fn router() -> Router<Api> {
+pub(in crate::api) fn router() -> Router<Api> {
     Router::new()
         .route("/health", reading(get(health)))
         .route("/livez", reading(get(livez)))
@@ -75,12 +77,12 @@ fn reading(route: MethodRouter<Api>) -> MethodRouter<Api> {
 }
 
 /// Whether a request comes from a node that takes this port for the peer port.
-pub(super) fn is_for_peers(uri: &Uri) -> bool {
+pub(in crate::api) fn is_for_peers(uri: &Uri) -> bool {
     uri.path().starts_with("/quorate.peer.")
 }
 
 /// The response to unknown paths: UNIMPLEMENTED for gRPC clients, a 404 that lists the existing paths for others.
-pub(super) async fn not_found(request: http::Request<axum::body::Body>) -> Response {
+pub(in crate::api) async fn not_found(request: http::Request<axum::body::Body>) -> Response {
     let is_grpc = request
         .headers()
         .get(header::CONTENT_TYPE)
@@ -185,7 +187,7 @@ async fn livez(State(api): State<Api>, name: Option<Path<String>>, uri: Uri) -> 
 }
 
 /// The checks whose failure a restart can fix.
-pub(super) async fn live(api: &Api) -> Vec<Check> {
+pub(in crate::api) async fn live(api: &Api) -> Vec<Check> {
     let mut checks = api.node().checks();
     checks.retain(|check| check.name == "running");
     checks.push(serializable_read(api).await);

@@ -24,18 +24,18 @@ impl EtcdVersion {
         }
     }
 
-    pub(super) fn minor(self) -> &'static str {
+    pub(in crate::api) fn minor(self) -> &'static str {
         let (minor, _patch) = self.server().rsplit_once('.').expect("a version has three parts");
         minor
     }
 
     /// The version of the cluster and of its storage, which etcd gives without the patch level.
-    pub(super) fn cluster(self) -> String {
+    pub(in crate::api) fn cluster(self) -> String {
         format!("{}.0", self.minor())
     }
 
     /// The response of `/version`.
-    pub(super) fn page(self) -> impl IntoResponse {
+    pub(in crate::api) fn page(self) -> impl IntoResponse {
         Json(json!({
             "etcdserver": self.server(),
             "etcdcluster": self.cluster(),

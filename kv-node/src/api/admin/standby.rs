@@ -26,8 +26,12 @@ use kv_core::{
 use kv_proto::{cluster::Standby, copies::HISTORY_HEADER};
 use tokio::time::Instant;
 
-use super::{body::whole, calls::Api, errors::ApiError, problem::Problem, session::Session};
 use crate::{
+    api::{
+        errors::ApiError,
+        request::{calls::Api, session::Session},
+        web::{body::whole, problem::Problem},
+    },
     format::protocol::Feature,
     node::{Node, features::NOT_UPGRADED},
 };
@@ -37,7 +41,7 @@ const CHANGES_WAIT: Duration = Duration::from_millis(250);
 const CHANGES_PAUSE: Duration = Duration::from_millis(25);
 
 /// The routes.
-pub(super) fn router() -> Router<Api> {
+pub(in crate::api) fn router() -> Router<Api> {
     Router::new()
         .route("/v1/cluster/standby", get(serve).post(change))
         .route("/v1/cluster/changes", get(changes))

@@ -18,7 +18,7 @@ use super::probes;
 /// The files: name, media type and contents.
 macro_rules! files {
     ($($name:literal: $kind:literal),* $(,)?) => {
-        &[$(($name, $kind, include_str!(concat!("../../console/", $name)))),*]
+        &[$(($name, $kind, include_str!(concat!("../../../console/", $name)))),*]
     };
 }
 
@@ -60,7 +60,7 @@ const FILES: &[(&str, &str, &str)] = files![
 ];
 
 /// The routes. A browser that opens `/` is sent to the console.
-pub(super) fn router(is_demo: bool) -> Router {
+pub(in crate::api) fn router(is_demo: bool) -> Router {
     let policy = format!("{POLICY}{}", if is_demo { DEMO } else { "" });
     let policy = HeaderValue::try_from(policy).expect("visible characters");
     Router::new()

@@ -11,8 +11,10 @@ use kv_proto::Method;
 use tokio::sync::watch;
 use tonic::{Status, metadata::MetadataValue};
 
-use super::{client::Client, console, errors::ApiError, gateway, problem::Problem};
-use crate::consensus::read_index::ReadBarrierError;
+use crate::{
+    api::{admin::console, errors::ApiError, gateway, request::client::Client, web::problem::Problem},
+    consensus::read_index::ReadBarrierError,
+};
 
 const STARTING: &str = "the node is starting, see /readyz";
 

@@ -1,0 +1,17 @@
+//! Endpoints for operators and their tools.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | `probes`, `version` | `/health`, `/livez`, `/readyz`, `/version` and the route of `/metrics` |
+//! | `health` | gRPC's standard health service |
+//! | `cluster`, `console` | the state of the whole cluster, and the web page that shows it |
+//! | `autopilot` | `/v1/cluster/autopilot` |
+//! | `standby` | the calls with which a cluster copies another one |
+
+pub(super) mod autopilot;
+pub(super) mod cluster;
+pub(super) mod console;
+pub(super) mod health;
+pub(super) mod probes;
+pub(super) mod standby;
+pub(super) mod version;
