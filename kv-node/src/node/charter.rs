@@ -15,8 +15,8 @@ use crate::format::{
     types::{AppliedCharter, Charter},
 };
 
-/// An entry can be large, and no client waits for it.
-const APPLY_WITHIN: Duration = Duration::from_secs(60);
+/// Timeout for applying an entry. It is long because entries can be large, and no client waits for them.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why the cluster has not applied a change of its charter or its role.
 #[derive(Debug, thiserror::Error)]
@@ -39,7 +39,7 @@ impl From<ProposeError> for NotApplied {
 }
 
 impl AppliedCharter {
-    /// The entry that makes this change, unless another one comes first.
+    /// A compare-and-set entry that applies `change`. It fails if another amendment is applied first.
     pub(crate) fn amended(&self, command: Option<Command>, change: impl FnOnce(&mut Charter)) -> Amendment {
         let mut charter = Charter::clone(self);
         if charter.serial == 0 {
@@ -54,10 +54,10 @@ impl AppliedCharter {
         }
     }
 
-    /// The entry that stops the writes of a cluster in a role. It fails if the cluster has been promoted since this charter.
+    /// The entry that fences a cluster that has `role`. It fails if the cluster has been promoted since this charter.
     pub(crate) fn fenced(&self, role: Role, fence: Command) -> Amendment {
         self.amended(Some(fence), |charter| {
-            // These are left from its last promotion.
+            // Clear the fields that remain from the cluster's last promotion.
             if role == Role::Primary {
                 charter.is_forcing = false;
                 charter.fallback = None;
@@ -66,13 +66,13 @@ impl AppliedCharter {
     }
 }
 
-/// A change of a standby, by the node itself.
+/// Wraps a standby change in a command that the node itself issues.
 pub(super) fn own(change: StandbyChange) -> Command {
     Command::Standby(change).by(Caller::Node)
 }
 
 impl Node {
-    /// According to the locally applied state. It is never older than what the store shows.
+    /// The locally applied charter. It is never older than the state of the store.
     pub(crate) fn charter(&self) -> AppliedCharter {
         self.inner.charter.borrow().clone()
     }
@@ -86,12 +86,12 @@ impl Node {
     /// follow those of a later one.
     pub(super) async fn apply_in_term(&self, term: u64, logged: &LogCommand<'_>) -> Result<(), NotApplied> {
         let outcome = self
-            .propose_as_leader(logged, term, Instant::now() + APPLY_WITHIN)
+            .propose_as_leader(logged, term, Instant::now() + APPLY_TIMEOUT)
             .await?;
         Ok(outcome.result.map(drop)?)
     }
 
-    /// Applies a change of the standby, together with one of the charter if the cluster can have that.
+    /// Applies a standby change, atomically with a charter amendment if all members support charters.
     pub(super) async fn change_role(
         &self,
         term: u64,
@@ -129,14 +129,14 @@ impl Node {
         self.apply_in_term(term, &logged).await
     }
 
-    /// Whether it has got its data from another cluster, as far as this node can tell without a charter.
+    /// Whether this cluster's data came from another cluster, as far as this node can tell without a charter.
     pub(super) fn is_descendant(&self) -> bool {
         self.inner.restored.is_some()
             || self.inner.is_to_follow
             || Epoch::of(self.store().revision()) > Epoch::FIRST
     }
 
-    /// Records the identity of a primary's history in the charter, unless it is there or cannot be there yet. Any member can ask for that.
+    /// Records a primary's lineage in the charter, unless it is already recorded or cannot be yet. Works on any member.
     pub(crate) async fn found_history(&self) -> Result<(), NotApplied> {
         loop {
             let seen = self.charter();

@@ -1,4 +1,5 @@
-//! What the archiver and replication have in common: their flags, the stream of changes, and running as the leader.
+//! Code shared by the archiver and standby replication: their options, the change stream, and support for tasks that run only on the
+//! leader.
 
 use std::{panic::AssertUnwindSafe, time::Duration};
 
@@ -17,14 +18,14 @@ use tokio::time::sleep;
 
 use crate::{node::Node, runtime::blocking::spawn_blocking};
 
-/// Bytes of keys and values that are passed on at a time.
+/// Bytes of keys and values in one batch of changes.
 const CHANGES_BYTES: usize = 4 << 20;
 /// How often a node checks whether it has become the leader, or has ceased to be.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Pause before a task that has panicked begins again.
 const PANIC_PAUSE: Duration = Duration::from_secs(10);
 
-/// The flags, once they are checked.
+/// The validated flags for the archive, encryption and standby replication.
 #[derive(Clone)]
 pub struct CopyOptions {
     /// Where the leader uploads changes.
@@ -66,7 +67,7 @@ pub enum Upstream {
     Archive(Archive),
 }
 
-/// What the tasks have last said about themselves. Empty unless this node leads.
+/// The latest status of the archiver and of replication. Empty unless this node leads.
 pub(crate) type Reports = Mutex<Copies>;
 
 impl Node {
@@ -93,7 +94,7 @@ impl Node {
         }
     }
 
-    /// What this node says about the archive and about being a standby.
+    /// The status of the archive and of standby replication on this node.
     #[doc(hidden)]
     pub fn copies(&self) -> Copies {
         let mut copies = self.inner.copies.lock().clone();
@@ -124,12 +125,12 @@ impl Node {
     }
 }
 
-/// The error of a task that keeps trying.
+/// The latest error of a task that retries.
 #[derive(Default)]
 pub(super) struct LastFailure(Mutex<Option<String>>);
 
 impl LastFailure {
-    /// Notes how an attempt has ended, and logs when the failures begin and end.
+    /// Records the result of an attempt. Logs only the first failure and the recovery.
     pub(super) fn note<T>(&self, what: &str, result: Result<T, impl ToString>) -> Option<T> {
         let error = result.as_ref().err().map(ToString::to_string);
         match (std::mem::replace(&mut *self.0.lock(), error.clone()), error) {
@@ -140,8 +141,8 @@ impl LastFailure {
         result.ok()
     }
 
-    /// Runs a task, and again after each panic. What another cluster or an object store sends must not stop one leader after another.
-    pub(super) async fn despite_panics<F: Future<Output = ()>>(&self, what: &str, task: impl Fn() -> F) {
+    /// Runs a task, and restarts it after each panic. Data from another cluster or an object store must not crash one leader after another.
+    pub(super) async fn restart_on_panic<F: Future<Output = ()>>(&self, what: &str, task: impl Fn() -> F) {
         while contained(AssertUnwindSafe(Box::pin(task())).catch_unwind())
             .await
             .is_err()

@@ -82,7 +82,7 @@ impl Faults {
                 sync_delay_ms,
             } = settings;
             let delay_before = faults.sync_delay_ms.swap(sync_delay_ms, Ordering::Relaxed);
-            // The demo repeats them all the time.
+            // The demo resends its settings periodically, so log only changes.
             let is_new = faults.unreachable.send_if_modified(|before| {
                 let is_new = *before != unreachable;
                 before.clone_from(&unreachable);

@@ -1,4 +1,4 @@
-//! Keeps a node from using what other members do not understand.
+//! Feature gates, which keep a node from using features that other members do not support.
 
 use kv_core::{Outcome, internals::LogCommand};
 use tokio::time::Instant;
@@ -22,11 +22,12 @@ impl Node {
         match feature {
             // An older member is only slow, which is no reason to refuse an undo because a member is down.
             Feature::Rewrites => releases.responding_have(feature),
-            // A member that is down must not hold up a failover. An older store gets this format only once all had the feature.
+            // A member that is down must not block a failover. An older store is upgraded to format 4 only after all members had the
+            // feature.
             Feature::Standby => {
                 kv_store::internals::format(self.store()) >= 4 && releases.responding_have(feature)
             }
-            // Nor must it here. A cluster has a charter only once all had the feature.
+            // An existing charter proves that all members had the feature, so a member that is down does not block amendments.
             Feature::Charter => self.inner.charter.borrow().serial > 0 || releases.all_have(feature),
             _ => releases.all_have(feature),
         }

@@ -7,7 +7,7 @@
 //! | this one | [`Node`] |
 //! | `maintenance` | compaction, backups, alarms, comparing members |
 //! | `archiver`, `replication` | the archive; following another cluster as a standby, and taking over |
-//! | `charter`, `copies` | what these two share: the identity of the history, their flags, the stream of changes |
+//! | `charter`, `copies` | shared by the archiver and replication: the lineage, options and change stream |
 //! | `env`, `faults` | the disk, network and clocks that a node is given, and how the demo breaks them |
 
 use std::{
@@ -133,13 +133,13 @@ pub(crate) struct NodeInner {
     /// What the cluster is a standby of, according to the locally applied state.
     pub(crate) source: watch::Receiver<Option<Source>>,
     pub(crate) charter: watch::Receiver<AppliedCharter>,
-    /// What its data directory was restored from.
+    /// The backup or archive position from which the data directory was restored.
     pub(crate) restored: Option<Parent>,
     /// When this node was last known to lead, if it has an archive.
     pub(crate) led_at: Mutex<Option<Instant>>,
     /// Held while the times of new revisions are read.
     pub(crate) times: Mutex<Times>,
-    /// Whether it has `--standby-of`.
+    /// Whether the node was started with `--standby-of`.
     pub(crate) is_to_follow: bool,
     pub(crate) started: Instant,
     pub(crate) progress: Arc<Mutex<LocalProgress>>,
@@ -172,7 +172,7 @@ impl Node {
         self.propose_sent(&command, deadline).await
     }
 
-    /// The command as a caller sends it now, from an address.
+    /// Attaches the caller, its address and the current time to a command.
     pub(crate) fn sent(&self, command: Command, caller: Caller, address: String) -> Command {
         self.inner.proposer.sent(command, caller, address)
     }
@@ -327,7 +327,7 @@ impl Node {
         let led = leadership.ask(leadership.give_up(), LEADER_PAUSE, |_| async { self.leader() });
         let is_led = led.await.is_some();
         if is_led {
-            // The task that sets this notices a new leader later. Until then, each new stream that requires a leader
+            // Clear the flag now, because its task notices a new leader only later. Until then, each new stream that requires a leader
             // would end at once.
             let leaderless = &self.inner.leadership.serving().leaderless;
             leaderless.send_if_modified(std::mem::take);
@@ -375,7 +375,7 @@ impl Node {
         self.inner.ids
     }
 
-    /// What this node measures while somebody watches.
+    /// The measurements that are taken while the console or `top` is open.
     pub(crate) fn instruments(&self) -> &Instruments {
         &self.inner.instruments
     }
@@ -511,7 +511,7 @@ impl Node {
         transfer::transfer_leader(&self.inner.raft, to, timeout).await
     }
 
-    /// Why this node does not follow a leader, and is none itself.
+    /// Why this node has no usable leader; `None` if it leads or follows one.
     pub(crate) fn unled(&self) -> Option<&'static str> {
         // A restarted node remembers the leader, which may still look for it at its old address. A rolling restart has
         // to wait until it counts towards the quorum again.
@@ -576,10 +576,10 @@ impl Node {
                 .err()
                 .map(ToString::to_string)
         };
-        // Unlike the metrics, these do not change with each entry. They end when Raft does.
+        // Unlike Raft's metrics, the roles do not change with each entry. Their channel closes when Raft stops.
         let mut roles = Roles::of(&self.inner.raft);
         let mut refused = self.inner.refused.subscribe();
-        let mut look = tokio::time::interval(STORE_CHECK_INTERVAL);
+        let mut store_check = tokio::time::interval(STORE_CHECK_INTERVAL);
         loop {
             if let Some(why) = fatal() {
                 return why;
@@ -594,7 +594,7 @@ impl Node {
                     return fatal().unwrap_or_else(|| "raft has stopped".to_owned());
                 },
                 _ = refused.changed() => {}
-                _ = look.tick() => if let Some(why) = self.storage_failure() {
+                _ = store_check.tick() => if let Some(why) = self.storage_failure() {
                     return why;
                 },
             }

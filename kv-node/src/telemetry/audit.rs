@@ -20,9 +20,9 @@ use metrics::{counter, describe_counter};
 use serde::Serialize;
 
 const DROPPED: &str = "quorate_audit_dropped_lines_total";
-/// A line has this many bytes of a key or a name.
+/// Keys and names are truncated to this many bytes.
 const TEXT_BYTES_MAX: usize = 1 << 10;
-/// Most lines are shorter.
+/// Initial buffer size, which suffices for most lines.
 const LINE_BYTES: usize = 256;
 
 /// Registers the metric and its description for `/metrics`.
@@ -70,7 +70,7 @@ pub(crate) struct Audit {
     with_reads: bool,
 }
 
-/// What a line says. It has no place for a value, a password or a token.
+/// The fields of an audit record. None of them can hold a value, a password or a token.
 #[derive(Default, Serialize)]
 pub(crate) struct Line<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -117,24 +117,24 @@ impl Keys {
         }
     }
 
-    /// Makes `around` a range that also contains these keys.
-    pub(crate) fn widen(around: &mut Option<Keys>, key: &[u8], range_end: &[u8]) {
+    /// Extends `bounds` to a range that also contains these keys.
+    pub(crate) fn widen(bounds: &mut Option<Keys>, key: &[u8], range_end: &[u8]) {
         let start = &key[..key.len().min(TEXT_BYTES_MAX)];
         let last = key.max(range_end);
         let end = match range_end {
             [0] => Bytes::from_static(&[0]),
             _ => kv_core::prefix_end(&last[..last.len().min(TEXT_BYTES_MAX)]),
         };
-        let around = around.get_or_insert_with(|| Keys::new(start, &end));
-        if start < around.key.0 {
-            around.key = Data(Bytes::copy_from_slice(start));
+        let bounds = bounds.get_or_insert_with(|| Keys::new(start, &end));
+        if start < bounds.key.0 {
+            bounds.key = Data(Bytes::copy_from_slice(start));
         }
-        if around
+        if bounds
             .range_end
             .as_ref()
             .is_none_or(|known| known.0[..] != [0] && (end[..] == [0] || end > known.0))
         {
-            around.range_end = Some(Data(end));
+            bounds.range_end = Some(Data(end));
         }
     }
 }
@@ -152,7 +152,7 @@ struct Dated<'a> {
     time: String,
     #[serde(flatten)]
     line: Line<'a>,
-    /// A total, so that it does not matter if this line is lost as well.
+    /// The number of lines lost so far. It is cumulative, so that losing this line does not matter.
     #[serde(skip_serializing_if = "is_zero")]
     dropped: u64,
 }

@@ -157,7 +157,7 @@ fn describe_process() {
         "Linearizable reads that waited for more than 500 ms before they could begin."
     );
     super::audit::describe();
-    super::copies::describe();
+    super::archive_status::describe();
     durations::describe();
     std::sync::LazyLock::force(&durations::WATCHES);
     leases::describe();

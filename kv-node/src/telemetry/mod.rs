@@ -1,4 +1,4 @@
-//! What a node measures. The other layers report here, and `api::metrics` and `overview` show the results.
+//! A node's metrics, instruments and audit log. The other layers report here, and `api::metrics` and `overview` show the results.
 //!
 //! May import `runtime`.
 //!
@@ -7,7 +7,7 @@
 //! | `metrics` | the Prometheus recorder of the process, and the metrics of disk, network and Raft |
 //! | `operations`, `leases` | counts of what the applied commands did |
 //! | `audit` | the audit log |
-//! | `copies` | how far the archive and a standby are |
+//! | `archive_status` | the lag of the archive and of a standby |
 //! | `findings` | the result of the diagnosis |
 //! | `scrub`, `damage` | the progress of verifying and repairing the store |
 //! | `instruments` | what the console shows: durations of requests, stages of log entries, busy keys and clients, the timeline |
@@ -15,8 +15,8 @@
 //! Metrics that need the types of the API are in `api::metrics`: calls by gRPC code, and gauges that are read from the
 //! node when the page is requested.
 
+pub(crate) mod archive_status;
 pub(crate) mod audit;
-pub(crate) mod copies;
 pub(crate) mod damage;
 pub(crate) mod durations;
 pub(crate) mod findings;

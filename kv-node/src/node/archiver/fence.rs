@@ -1,4 +1,5 @@
-//! Stops the writes of the cluster when the archive says that another one takes over, and says so to those that it has replaced.
+//! Fencing through the archive. Stops this cluster's writes when the archive names a successor, and marks the timelines that this cluster
+//! has replaced.
 
 use std::time::Duration;
 
@@ -9,16 +10,16 @@ use tokio::time::sleep;
 use super::{Archiver, note};
 use crate::node::copies::POLL_INTERVAL;
 
-/// Time between two looks for a successor.
+/// Interval at which the archive is polled for a fence.
 const FENCE_INTERVAL: Duration = Duration::from_secs(1);
 const SECOND_READ_AFTER: Duration = Duration::from_secs(5);
 
-/// Whether a fence is meant for the cluster as it is now. `head` is the end of the timeline that it writes.
+/// Whether a fence is addressed to this cluster in its current epoch and tenure. `head` is the end of the timeline that the cluster writes.
 fn applies(fence: Fence, history: Option<&Lineage>, head: Option<&Head>, revision: i64) -> bool {
     planted!("stale-fence-obeyed" => return true);
     let is_same_epoch = head.is_some_and(|head| Epoch::of(head.header.to.revision) == Epoch::of(revision));
     match fence.successor {
-        // Without a timeline, the successor would never get its answer.
+        // The cluster acknowledges the fence through its timeline, so it must have one in this epoch.
         Successor::Waiting { .. } => {
             is_same_epoch
                 && fence
@@ -38,17 +39,18 @@ impl Archiver<'_> {
                 sleep(POLL_INTERVAL).await;
                 continue;
             };
-            let looked = self.look(timeline, &mut replaced).await;
+            let checked = self.check_fence(timeline, &mut replaced).await;
             note(
                 &self.fencing,
                 "check the archive for a cluster that has taken over",
-                looked,
+                checked,
             );
             sleep(FENCE_INTERVAL).await;
         }
     }
 
-    /// A request can hang for longer than a successor waits. The first one goes on beside the second, because the store may only be slow.
+    /// Reads the fence with a hedged request, because a request can hang for longer than a successor waits. The first request is not
+    /// cancelled, because the object store may only be slow.
     async fn read_fence(&self, timeline: u32) -> Result<Option<Fence>, ArchiveError> {
         let second = async {
             sleep(SECOND_READ_AFTER).await;
@@ -61,8 +63,9 @@ impl Archiver<'_> {
         }
     }
 
-    /// `replaced` is the timeline and the epoch in which it has last told earlier timelines that they are replaced.
-    async fn look(
+    /// Obeys a fence in the archive. Without one, a primary marks its ancestors as replaced. `replaced` records the timeline and epoch for
+    /// which they were last marked.
+    async fn check_fence(
         &self,
         timeline: u32,
         replaced: &mut Option<(u32, Epoch)>,

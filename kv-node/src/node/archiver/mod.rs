@@ -1,13 +1,13 @@
 //! Keeps the archive up to date while this node leads.
 //!
-//! It reads what is already committed, from the store, and has a thread of its own, so that no write waits for it. Each job has its own
+//! The archiver reads committed changes from the store on its own thread, so that no write waits for it. Each job has its own
 //! loop, so that a slow one does not delay the others.
 //!
 //! | module | contents |
 //! | --- | --- |
 //! | this one | the loop that ships segments; the report |
-//! | `policy` | holds the flags of the leader against the cluster's charter |
-//! | `source` | the node, as the archive sees it; the last upload of a node that stops |
+//! | `policy` | reconciles the leader's flags with the cluster's charter |
+//! | `source` | supplies changes to the shipper; the final upload at shutdown |
 //! | `upkeep` | audits and full backups; merging and retention |
 //! | `fence` | stops the writes of the cluster when another one takes over |
 
@@ -30,13 +30,13 @@ use super::copies::{CopyOptions, LastFailure};
 use crate::{
     consensus::raft::snapshot_transfer::writes::Writes,
     node::Node,
-    telemetry::{copies as metrics, instruments::Kind},
+    telemetry::{archive_status as metrics, instruments::Kind},
 };
 
-/// Time between two segments. Each is a request, which providers charge for.
+/// Interval between segment uploads. Providers charge for each request.
 const SHIP_INTERVAL: Duration = Duration::from_millis(800);
 
-/// Archives while this node leads. Full backups give way to `writes`.
+/// Runs the archiver whenever this node leads. Full backups are throttled in favour of `writes`.
 pub(crate) async fn run(node: Node, archive: Archive, options: CopyOptions, writes: Writes) {
     loop {
         let term = node.next_own_term().await;
@@ -64,7 +64,7 @@ pub(crate) async fn run(node: Node, archive: Archive, options: CopyOptions, writ
         };
         tokio::select! {
             () = node.while_leading(term, || archiver.report()) => {}
-            () = archiver.shipping.despite_panics("upload changes to the archive", work) => {}
+            () = archiver.shipping.restart_on_panic("upload changes to the archive", work) => {}
         }
         publish(&node, None);
     }
@@ -94,24 +94,24 @@ struct Archiver<'a> {
     fencing: LastFailure,
 }
 
-/// What the loops tell each other.
+/// State shared by the archiver's loops.
 #[derive(Clone, Default)]
 struct Shared {
     head: Option<Head>,
-    /// Where a successor would announce itself.
+    /// The timeline in which a successor would place its fence.
     timeline: Option<u32>,
     /// The newest timeline that the archive is known to have.
     newest_timeline: u32,
-    /// When the archive last had everything.
+    /// When the archive last contained all applied changes.
     complete_at: Option<Instant>,
     /// The span whose newest point the last audit found restorable, and the time of its full backup.
     backup: Option<((u32, u64), u64)>,
-    /// What the last audit found missing, until a new full backup has healed that.
+    /// The damage that the last audit found. Cleared once the archive is restorable again.
     loss: Option<String>,
     /// Whether the shipper has to look for the newest segment again.
     is_head_lost: bool,
     /// See [`kv_archive::internals::Auditor::sound_from`], with its timeline.
-    sound_from: (u32, u64),
+    intact_from: (u32, u64),
     gap: Option<(i64, i64)>,
     /// Whether the cluster is a standby, for which there is nothing to upload.
     is_idle: bool,
@@ -142,7 +142,7 @@ impl Archiver<'_> {
             report.backup_unix_ms = Some(unix_ms);
             upkeep::extend(&mut report.timelines, &head);
         }
-        // Between two segments, the archive is as complete as it is meant to be.
+        // A delay of up to one upload interval is normal, and does not count as lag.
         report.lag_ms = ms(state
             .complete_at
             .unwrap_or(self.began)
@@ -180,7 +180,7 @@ impl Archiver<'_> {
                 shipper.forget_head();
                 state.head = None;
             }
-            // A standby that has had no timeline gets none, so it need not ask again.
+            // A standby without a timeline never creates one, so it need not query the archive again.
             state.is_idle && node.is_standby()
         };
         if is_idle || node.awaits_source() || node.is_seeding() {
@@ -206,7 +206,7 @@ impl Archiver<'_> {
 
     fn learn(&self, shipper: &Shipper, shipped: Option<Shipped>, began: Instant) {
         let mut state = self.state.lock();
-        // What was uploaded before a failure is still there, unless it is of a history that this cluster has left.
+        // After a failed upload, the previous head stays valid unless the cluster has moved to another lineage.
         let history = self.node.charter().history.as_ref().map(|history| history.id);
         let is_own = |head: &Head| {
             head.header
@@ -230,7 +230,7 @@ impl Archiver<'_> {
         }
     }
 
-    /// Puts a loss into the log, and on the console's timeline.
+    /// Reports a loss in the log and in the console's timeline.
     fn announce(&self, text: String) {
         tracing::warn!("{text}");
         self.node.instruments().timeline().note(Kind::Backup, text);

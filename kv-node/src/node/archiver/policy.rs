@@ -1,5 +1,5 @@
-//! The archive and encryption belong to the cluster. A leader with the flags notes them in the charter, and one without them refuses and
-//! warns, instead of silently doing less. Only the value `none` takes them out again.
+//! Archiving and encryption are cluster-wide settings. A leader that has the flags records them in the charter. A leader that lacks them
+//! refuses to upload and warns, instead of silently archiving less. Only the flag value `none` removes a setting.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ const RELEASES_KNOWN_WITHIN: Duration = Duration::from_secs(3);
 
 const NOT_ARCHIVING: &str = "this cluster has an archive, but its leader lacks --archive: give all members the flag, or --archive none to stop archiving";
 
-/// Changes a charter as the flags of a leader say.
+/// Applies a leader's flags to a charter.
 fn apply(options: &CopyOptions, charter: &mut Charter) {
     if options.archive.is_some() || options.stops_archiving {
         charter.archive = options.archive.as_ref().map(ToString::to_string);
@@ -40,7 +40,7 @@ pub(crate) fn lacks_key(options: &CopyOptions, charter: &Charter) -> bool {
     charter.is_encrypted && options.recipients.is_empty() && !options.stops_encrypting
 }
 
-/// The archive that a node with these flags would leave behind.
+/// The URL of the cluster's archive, if a leader with these flags would fail to maintain it.
 fn neglected(options: &CopyOptions, charter: &Charter) -> Option<String> {
     planted!("missing-archive-flag-unnoticed" => return None);
     charter
@@ -82,7 +82,7 @@ async fn warn_while_leading(node: &Node, term: u64, url: String) {
     tracing::warn!(archive = url, "{NOT_ARCHIVING}");
     let began = Instant::now();
     let report = || {
-        // A new leader may not have applied the amendment that ended it.
+        // Read the charter each time: a new leader may not have applied the amendment that disabled archiving yet.
         let report = node.charter().archive.clone().map(|url| {
             let mut report = copies::Archive::default();
             report.url = url;

@@ -1,4 +1,4 @@
-//! The node, as the archive sees it.
+//! Supplies a node's committed changes to the archive's shipper, including the final upload at shutdown.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use tokio::time::{Instant, timeout};
 use super::policy::lacks_key;
 use crate::node::{Node, copies::CopyOptions};
 
-/// A node that stops waits so long for its last upload.
-const LAST_UPLOAD_WITHIN: Duration = Duration::from_secs(5);
+/// Timeout for the final upload at shutdown.
+const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// The next leader may be stopping as well, so a node that has led this recently uploads what it has.
 const LED_RECENTLY: Duration = Duration::from_secs(30);
 
@@ -79,8 +79,8 @@ impl Cluster for Source<'_> {
     }
 }
 
-/// Uploads what a node has applied since the last segment, when it takes no more writes. That is safe beside a new leader, because it is
-/// all committed.
+/// Uploads the changes since the last segment, once the node accepts no more writes. They are all committed, so a new leader can safely
+/// upload at the same time.
 pub(crate) async fn upload_last_changes(node: &Node, options: &CopyOptions) {
     planted!("stop-without-last-upload" => return);
     let has_led = node
@@ -96,10 +96,10 @@ pub(crate) async fn upload_last_changes(node: &Node, options: &CopyOptions) {
         options,
         is_leading: false,
     };
-    let error = match timeout(LAST_UPLOAD_WITHIN, Shipper::new(archive).finish(&source)).await {
+    let error = match timeout(LAST_UPLOAD_TIMEOUT, Shipper::new(archive).finish(&source)).await {
         Ok(Ok(())) => return,
         Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("that takes more than {} s", LAST_UPLOAD_WITHIN.as_secs()),
+        Err(_) => format!("that takes more than {} s", LAST_UPLOAD_TIMEOUT.as_secs()),
     };
     tracing::warn!(
         error,

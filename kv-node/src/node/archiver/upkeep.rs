@@ -17,13 +17,13 @@ use crate::{
     node::{copies::POLL_INTERVAL, maintenance::backup},
 };
 
-/// Time between two audits, and between two rounds of merging, while there are changes …
+/// Interval between audits, and between merges, while the cluster is being written to.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
-/// … between two audits while there are none, and between two looks at all timelines …
+/// Interval between audits of an idle cluster, and between listings of all timelines.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
-/// … and between two rounds of retention.
+/// Interval at which expired objects are deleted.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
-/// Each part of an upload has a deadline of its own, which ends a backup that has stalled.
+/// Longest pause in reading a backup. It can be generous, because each part of an upload has its own timeout.
 const UPLOAD_PAUSE_MAX: Duration = Duration::from_secs(3600);
 
 impl Archiver<'_> {
@@ -55,8 +55,8 @@ impl Archiver<'_> {
     }
 
     async fn back_up_if_due(&self, auditor: &mut Auditor, head: &Head) -> Result<(), ArchiveError> {
-        let (timeline, sound_from) = self.state.lock().sound_from;
-        auditor.sound_from = if timeline == head.timeline { sound_from } else { 0 };
+        let (timeline, intact_from) = self.state.lock().intact_from;
+        auditor.sound_from = if timeline == head.timeline { intact_from } else { 0 };
         let audit = auditor
             .audit(self.archive, head, self.node.unix_ms(), self.options.retention)
             .await?;
@@ -77,7 +77,7 @@ impl Archiver<'_> {
         }
         let unix_ms = self.upload_backup(head).await?;
         self.note_restorable(head, unix_ms);
-        self.survey().await
+        self.refresh_timelines().await
     }
 
     fn note_restorable(&self, head: &Head, backup_ms: u64) {
@@ -94,7 +94,7 @@ impl Archiver<'_> {
         }
     }
 
-    /// Returns its time.
+    /// Uploads a full backup, and returns its Unix time in milliseconds.
     async fn upload_backup(&self, head: &Head) -> Result<u64, ArchiveError> {
         let node = self.node;
         let was_seeding = node.is_seeding();
@@ -133,10 +133,10 @@ impl Archiver<'_> {
     pub(super) async fn tidy(&self) {
         let mut merged = None;
         let mut expired_at: Option<Instant> = None;
-        let mut surveyed_at: Option<Instant> = None;
+        let mut refreshed_at: Option<Instant> = None;
         let mut newest = (0, Instant::now());
         loop {
-            sleep(if surveyed_at.is_some() || self.tidying.get().is_some() {
+            sleep(if refreshed_at.is_some() || self.tidying.get().is_some() {
                 self.upkeep_interval()
             } else {
                 POLL_INTERVAL
@@ -149,11 +149,11 @@ impl Archiver<'_> {
                 if number != newest.0 {
                     newest = (number, Instant::now());
                 }
-                // It takes a moment to show whether the cluster of an older timeline goes on.
+                // After a new timeline appears, list them more often, to see whether the cluster of an older one is still writing.
                 let is_contested = number > 1 && newest.1.elapsed() < IDLE_INTERVAL;
-                if is_contested || surveyed_at.is_none_or(|at| at.elapsed() >= IDLE_INTERVAL) {
-                    self.survey().await?;
-                    surveyed_at = Some(Instant::now());
+                if is_contested || refreshed_at.is_none_or(|at| at.elapsed() >= IDLE_INTERVAL) {
+                    self.refresh_timelines().await?;
+                    refreshed_at = Some(Instant::now());
                 }
                 if merged.as_ref() != Some(&head) {
                     self.merge(head.timeline).await?;
@@ -173,15 +173,15 @@ impl Archiver<'_> {
     }
 
     async fn merge(&self, timeline: u32) -> Result<(), ArchiveError> {
-        let (of, known) = self.state.lock().sound_from;
+        let (of, known) = self.state.lock().intact_from;
         let mut from = if of == timeline { known } else { 0 };
         let merged = self.archive.merge_from(timeline, &mut from).await;
-        self.state.lock().sound_from = (timeline, from);
+        self.state.lock().intact_from = (timeline, from);
         merged
     }
 
-    /// Notes all timelines for the report.
-    async fn survey(&self) -> Result<(), ArchiveError> {
+    /// Refreshes the list of timelines in the status report.
+    async fn refresh_timelines(&self) -> Result<(), ArchiveError> {
         let mut reports = Vec::new();
         for timeline in self.archive.timelines().await? {
             let mut report = copies::Timeline::default();
@@ -215,7 +215,7 @@ fn point(reached: Reached) -> copies::Point {
     point
 }
 
-/// Lets the last range of a surveyed timeline end at a head that is known to be restorable.
+/// Extends the last reported range of a timeline to `head`, which must be restorable.
 pub(super) fn extend(timelines: &mut [copies::Timeline], head: &Head) {
     let own = timelines
         .iter_mut()

@@ -1,4 +1,4 @@
-//! Gives all members the leader's allowance in the quota, and saves it. `data_dir::allowance` has the rules.
+//! Distributes the leader's quota allowance to all members, and persists it. `data_dir::allowance` defines the allowance.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,7 +20,7 @@ use crate::{
 const CALL: &str = "quota-allowance";
 /// Pause between two reviews, as long as there is an allowance.
 const REVIEW_PAUSE: Duration = Duration::from_secs(1);
-/// A new leader is noticed this soon, because it admits any amount of memory while the allowance is open.
+/// Poll interval while no leader is known. It is short, because a new leader admits any amount of memory while its allowance is open.
 const LEADER_PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(Serialize, Deserialize)]
@@ -100,7 +100,7 @@ async fn ask(node: &Node, client: &ControlClient, leader: &Member) -> Option<All
     None
 }
 
-/// False if that has failed, as it does on a full disk.
+/// Persists the allowance. Returns `false` on failure, such as on a full disk.
 async fn save(local: &Arc<Mutex<Local>>, allowance: Allowance) -> bool {
     let local = local.clone();
     let update = move || {

@@ -56,7 +56,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// A piece of a backup that is being sent.
 #[derive(Debug)]
 pub(crate) struct Piece {
-    /// The bytes.
+    /// The contents of this piece.
     pub bytes: Bytes,
     /// Number of bytes that follow this piece; 0 only for the last one.
     pub remaining_bytes: u64,
@@ -107,7 +107,7 @@ async fn stream_with(
     let (fix, fixed) = oneshot::channel();
     let runtime = Handle::current();
     let read = move || {
-        // This fails once the client has disconnected, or if it does not read. The end is missing then.
+        // Sending fails once the client has disconnected or stopped reading, which leaves the backup truncated.
         let send = |piece| match sender.try_send(piece) {
             Err(TrySendError::Full(piece)) => {
                 runtime.block_on(sender.send_timeout(piece, unread_max)).is_ok()
@@ -243,23 +243,23 @@ pub enum RestoreError {
 pub(crate) struct Backup {
     dir: PathBuf,
     changes: Changes,
-    /// What [`Backup::check`] has found in a database of etcd.
-    survey: Option<Survey>,
+    /// The result of [`Backup::check`], if the backup is an etcd database.
+    scan: Option<Scan>,
 }
 
-/// What must be known about a database before its first record is imported.
+/// Facts about a whole database that are needed before its first record is imported.
 #[derive(Debug, Clone)]
-struct Survey {
+struct Scan {
     summary: Summary,
     /// The keys whose last write names a lease that does not exist. Some bugs of etcd have left such keys behind, which it
     /// then keeps forever.
     orphans: BTreeMap<Vec<u8>, Revision>,
 }
 
-impl Survey {
+impl Scan {
     /// Reads and checks the whole database.
-    fn of(database: &Database<File>) -> Result<Survey, BackupError> {
-        // If they cannot be read, the check fails as well, and says more about why.
+    fn of(database: &Database<File>) -> Result<Scan, BackupError> {
+        // If the leases are unreadable, the check below fails too, with a better error.
         let leases = database.lease_ids().unwrap_or_default();
         let mut orphans = BTreeMap::new();
         let summary = database.check_each(|at, record| match record {
@@ -270,7 +270,7 @@ impl Survey {
                 orphans.remove(&record.key()[..]);
             }
         })?;
-        Ok(Survey { summary, orphans })
+        Ok(Scan { summary, orphans })
     }
 }
 
@@ -291,7 +291,7 @@ impl Backup {
         Ok(Some(Backup {
             dir: dir.to_owned(),
             changes,
-            survey: None,
+            scan: None,
         }))
     }
 
@@ -305,11 +305,11 @@ impl Backup {
         let unreadable = |error| RestoreError::Unreadable(path.clone(), error);
         let hash = match kv_backup::Backup::open(&path).map_err(unreadable)? {
             kv_backup::Backup::Etcd(database) => {
-                let survey = self.survey.insert(Survey::of(&database).map_err(unreadable)?);
+                let scan = self.scan.insert(Scan::of(&database).map_err(unreadable)?);
                 if let Some(warning) = Origin::of(&database).map_err(unreadable)?.warning() {
                     tracing::warn!("{}", Plain(warning));
                 }
-                survey.summary.hash.to_string()
+                scan.summary.hash.to_string()
             }
             kv_backup::Backup::Legacy(_) => Backup::hash_of(&path)?,
         };
@@ -361,7 +361,7 @@ impl Backup {
         store: &Store,
         point: AppliedPoint,
     ) -> Result<Install, RestoreError> {
-        let Survey { summary, orphans } = self.survey.clone().map_or_else(|| Survey::of(database), Ok)?;
+        let Scan { summary, orphans } = self.scan.clone().map_or_else(|| Scan::of(database), Ok)?;
         let (revision, compacted) = match self.changes.revisions_skipped {
             0 => (summary.revision, summary.compacted),
             skipped => (summary.revision + skipped, summary.revision + skipped),
@@ -407,7 +407,8 @@ impl Backup {
     /// When the file cannot be removed.
     pub(crate) fn remove(&self) -> Result<(), RestoreError> {
         let backup = self.dir.join(RESTORE_FILE);
-        // It must not come back without the files beside it, or it would count as another backup.
+        // Make this removal durable first. If a crash brought the backup back without its companion files, it would count as a different
+        // backup.
         let removed = fs::remove_file(&backup).and_then(|()| File::open(&self.dir)?.sync_all());
         removed.map_err(|error| RestoreError::File(backup, error))?;
         let beside = [Changes::file(&self.dir), Founder::file(&self.dir)];

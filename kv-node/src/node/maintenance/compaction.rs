@@ -23,7 +23,7 @@ use crate::{
 
 /// The file in the data directory with the recorded revisions.
 pub(crate) const FILE: &str = "revisions.json";
-/// Minimum time between writes to it.
+/// Minimum time between writes to [`FILE`].
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The revisions that were current at certain times, oldest first. The times are Unix time.

@@ -35,7 +35,7 @@ const SLICE_CALL: &str = "hash-slice";
 const SLICE_BYTES: u64 = 16 << 20;
 /// The pause after a slice is this many times as long as hashing it took, so a node reads for a twentieth of the time.
 const PAUSE_FACTOR: u32 = 19;
-/// Timeout for a hash. That of a whole store can take long.
+/// Timeout for a hash request. Hashing a whole store can take long.
 const HASH_TIMEOUT: Duration = Duration::from_secs(120);
 /// Attempts at one comparison. An attempt fails if a compaction interferes or other members are behind.
 const TRIES: usize = 5;
@@ -203,7 +203,7 @@ struct Comparison<'a> {
     node: &'a Node,
     client: &'a ControlClient,
     slice_bytes: u64,
-    /// The revisions that are left.
+    /// The revisions that remain to be compared are `from..=last`.
     from: i64,
     last: i64,
     /// Members that have not responded. Each further slice would wait for them again.
@@ -212,9 +212,9 @@ struct Comparison<'a> {
 
 /// The comparable hashes of a slice.
 struct Compared {
-    /// Its last revision.
+    /// The last revision of the slice.
     revision: i64,
-    /// By member, beginning with this node.
+    /// Member IDs and their hashes, beginning with this node.
     hashes: Vec<(u64, u32)>,
     /// The members that did not respond.
     silent: Vec<u64>,
@@ -236,13 +236,13 @@ impl Comparison<'_> {
         others
     }
 
-    /// `None` if it cannot be compared with any member.
+    /// Hashes the next slice on all members. Returns `None` if no other member has supplied a comparable hash.
     async fn next_slice(&mut self) -> Option<Compared> {
         for attempt in 1..=TRIES {
             if let Some(compared) = self.attempt().await {
                 let hashes = &compared.hashes;
-                // A member that did not answer may show which of them are right. It only answers one request at a time, and
-                // after a power failure, all members compare themselves at once.
+                // Without a majority, retry: a member that did not answer may break the tie. Members compute one hash at a time, and after
+                // a power failure all of them start a comparison at once.
                 let is_decided = majority(hashes).is_some() || hashes.len() > self.others().len();
                 if hashes.len() > 1 && (is_decided || attempt == TRIES) {
                     return Some(compared);
@@ -295,10 +295,10 @@ impl Comparison<'_> {
     }
 }
 
-/// What came of asking a member.
+/// The outcome of a hash request.
 enum Asked {
     Answered(HashAnswer),
-    /// It runs an earlier release, which can only hash its whole store.
+    /// The member runs an earlier release, which can only hash its whole store.
     KnowsNoSlices,
     Silent,
 }

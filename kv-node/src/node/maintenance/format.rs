@@ -7,13 +7,13 @@ use tokio::time::Instant;
 
 use crate::{format::protocol::Feature, node::Node, runtime::blocking::spawn_blocking};
 
-/// Pause between two checks.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which the members' releases are checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns once the store has the current format.
 pub(crate) async fn upgrade(node: Node) {
     while !node.store().format_is_current() {
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         if !all_are_upgraded(&node).await {
             continue;
         }

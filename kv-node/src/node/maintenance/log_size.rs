@@ -17,9 +17,9 @@ use crate::{
 
 /// How often the size of the log is checked.
 const LOG_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a snapshot usually takes at most, which only syncs the store. If it takes longer, the next check purges.
+/// Time allowed for a snapshot, which only syncs the store. If the snapshot takes longer, the next check purges the log.
 const SNAPSHOT_PAUSE: Duration = Duration::from_millis(100);
-/// The log keeps this part of the size of the store on disk, or of the space that there is for the log if that is less.
+/// The log retains 1/N of the store's size on disk, or of the space available to the log if that is less.
 const STORE_PART_KEPT: u64 = 4;
 /// What the log keeps even if the store is small, so that a follower that was briefly away needs no snapshot.
 const LOG_KEPT_BYTES_MIN: u64 = 32 << 20;
@@ -104,8 +104,8 @@ fn matched(raft: &Raft) -> Vec<(u64, u64)> {
     matched.collect()
 }
 
-/// The entries that the log need not keep. Finding them locks the log and visits all others, so it is not repeated
-/// until something has changed by a step.
+/// Caches the range of entries that can be purged. Finding it locks the log and visits all retained entries, so it is recomputed only when
+/// a size has changed by a step.
 #[derive(Default)]
 struct Surplus {
     /// The bytes written to the log and those to keep, in steps, when `last` was found.
@@ -114,7 +114,7 @@ struct Surplus {
 }
 
 impl Surplus {
-    /// Index of the last of them.
+    /// Index of the last entry that can be purged.
     fn last(&mut self, wal: &Wal, kept_bytes: u64) -> Option<u64> {
         let step = (kept_bytes / 16).clamp(1, PURGE_STEP_BYTES).next_power_of_two();
         let now = Some((wal.stats().written_bytes / step, kept_bytes / step));
@@ -125,8 +125,8 @@ impl Surplus {
     }
 }
 
-/// For each follower, the last entry that it has confirmed, and since when. One that has received a snapshot for
-/// minutes needs all entries since then, also at moments when none are being sent to it.
+/// Each follower's match index, and when it last changed. A follower that has spent minutes receiving a snapshot needs all later entries,
+/// even at moments when none are being sent to it.
 #[derive(Default)]
 struct Followers(BTreeMap<u64, (u64, Instant)>);
 

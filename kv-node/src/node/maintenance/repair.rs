@@ -1,7 +1,11 @@
-//! Repairs a damaged store while the node serves, with records from other members.
+//! Repairs a damaged store with records from other members, while the node keeps serving.
 //!
-//! If they cannot supply those, the node restarts to replace its store (`startup::running::store`), but only if a whole replacement
-//! is in sight. Otherwise it keeps serving and asking, because its copy of everything else may be the last.
+//! The store registers each damaged piece that it finds. [`Repairer`] polls for such pieces, and runs a [`Round`]: the store lists the
+//! records that it needs, one peer after another is asked for them, and the store repairs the pieces with the copies. Meanwhile, the rest
+//! of the store is searched for more damage.
+//!
+//! If no peer supplies the records, the node restarts to replace its store (`startup::running::store`), but only if its own log or a peer's
+//! snapshot can rebuild all of it. Otherwise it keeps serving and retrying, because it may have the last copy of the remaining data.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -27,21 +31,21 @@ use crate::{
     telemetry::damage as metrics,
 };
 
-/// How often the node looks for new damage.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+/// Interval at which the store is polled for new damage.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest pause between two attempts at the same damage.
 const RETRY_MAX: Duration = Duration::from_secs(10);
-/// Bytes that a search verifies at a time. It pauses for as long as that took.
+/// Bytes verified in one step of a search for damage. Each step is followed by an equally long pause.
 const SEARCH_SLICE_BYTES: u64 = 4 << 20;
 
-/// What becomes of a store that cannot be repaired piece by piece.
+/// How to handle a store that cannot be repaired piece by piece.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Remedy {
-    /// It is set aside, and all entries are applied again.
+    /// Set the store aside, and replay the whole log.
     Log,
-    /// Another member's snapshot replaces it, once that is durable.
+    /// Replace the store with another member's snapshot, once the snapshot is durable.
     Snapshot,
-    /// It stays as it is.
+    /// Keep the store unchanged.
     Keep,
 }
 
@@ -55,13 +59,13 @@ impl Remedy {
     }
 }
 
-/// The result of trying all damaged pieces with all peers.
+/// The result of one attempt to repair every damaged piece with records from the peers.
 #[derive(Debug, Default)]
 pub(crate) struct Round {
     pub(crate) repaired: usize,
-    /// Some keys whose records nobody has supplied.
+    /// A sample of the keys whose records no peer has supplied.
     pub(crate) lacking: Vec<Bytes>,
-    /// The members that may have a snapshot instead.
+    /// The members that may be able to send a snapshot instead.
     pub(crate) donors: Vec<(u64, Member)>,
 }
 
@@ -116,12 +120,13 @@ async fn on_disk<T: Send + 'static>(
     done.map_err(|error| EngineError::Stopped(error.to_string()))?
 }
 
-/// The background task.
+/// The background task that repairs the store.
 pub(crate) struct Repairer {
     pub(crate) node: Node,
     pub(crate) client: ControlClient,
     pub(crate) local: Arc<Mutex<Local>>,
-    /// How long records must have been lacking before the store is replaced. Until then, a peer may return, or a compaction arrive.
+    /// How long a repair may make no progress before the store is replaced. In the meantime, a peer may return, or a compaction may discard
+    /// the damaged records.
     pub(crate) patience: Duration,
 }
 
@@ -152,15 +157,15 @@ impl Repairer {
                 self.node.inner.restart.get_or_init(|| why);
                 return;
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Tries until nothing is damaged, or the store is to be replaced.
+    /// Retries until all damage is repaired, which returns [`Remedy::Keep`], or until the store has to be replaced.
     async fn repair(&self, why: &str) -> Remedy {
         let store = self.node.store();
         tracing::error!("the store is damaged, trying to repair it: {why}");
-        let mut stuck = Instant::now();
+        let mut progress_at = Instant::now();
         let mut reported = Vec::new();
         let mut repaired = 0;
         while repair::pieces(store) > 0 {
@@ -175,8 +180,8 @@ impl Repairer {
             self.node
                 .note_disk_error(format!("{why}; pieces repaired: {repaired}"));
             if round.repaired > 0 {
-                stuck = Instant::now();
-            } else if !round.lacking.is_empty() && stuck.elapsed() >= self.patience {
+                progress_at = Instant::now();
+            } else if !round.lacking.is_empty() && progress_at.elapsed() >= self.patience {
                 let is_whole = block_in_place(|| has_whole_log(self.node.wal(), store, &identity));
                 let remedy = Remedy::choose(is_whole, !round.donors.is_empty());
                 if remedy != Remedy::Keep {
@@ -187,20 +192,20 @@ impl Repairer {
                 reported = round.lacking;
                 tracing::error!(keys = ?reported, "no other member has supplied damaged values of these keys. {SALVAGE}");
             }
-            self.pause((stuck.elapsed() / 4).min(RETRY_MAX)).await;
+            self.pause((progress_at.elapsed() / 4).min(RETRY_MAX)).await;
         }
         Remedy::Keep
     }
 
-    /// Ends early if more damage is found.
+    /// Sleeps for `duration`, or until the number of damaged pieces changes.
     async fn pause(&self, duration: Duration) {
         let pieces = || repair::pieces(self.node.store());
         let before = pieces();
         metrics::pieces(before);
         let until = Instant::now() + duration;
-        sleep(LOOK_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
         while Instant::now() < until && before > 0 && pieces() == before {
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -208,7 +213,7 @@ impl Repairer {
     async fn search(&self) -> Infallible {
         let store = self.node.store();
         loop {
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
             if !repair::wants_search(store) {
                 continue;
             }
@@ -236,8 +241,8 @@ async fn search(store: &Store) -> Result<(), StoreFault> {
 }
 
 impl Node {
-    /// Rejects a command that needs a damaged value. Once it is in the log, no later entry can be applied until that value is
-    /// repaired, which may be never. With other voters, that is only worth the time if damage is known.
+    /// Rejects a command that needs a damaged value. Once such a command is in the log, no later entry can be applied until the value is
+    /// repaired, which may never happen. If there are other voters, the check is skipped unless damage is known, to save time.
     pub(crate) fn check_values(&self, command: &Command) -> Result<(), StoreFault> {
         let store = self.store();
         if self.voters() > 1 && repair::pieces(store) == 0 {
@@ -245,7 +250,7 @@ impl Node {
         }
         match &repair::needed_by(store, command)[..] {
             [] => Ok(()),
-            // Like a read of a single key.
+            // One or two values are read on the worker thread, like a single-key read.
             few @ ([_] | [_, _]) => repair::check(store, few),
             many => block_in_place(|| repair::check(store, many)),
         }

@@ -46,8 +46,8 @@ use crate::{
     telemetry::instruments::Kind,
 };
 
-/// The longest pause between two looks at the schedule.
-const LOOK_INTERVAL: Duration = Duration::from_secs(30);
+/// Maximum interval between checks of whether a backup is due.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The variable that tells the command where the backup is.
 const FILE_VARIABLE: &str = "QUORATE_BACKUP";
 /// How much is written before it is synced. The log waits behind a larger sync.
@@ -115,7 +115,7 @@ enum ScheduleError {
     },
 }
 
-/// Saves backups while this node leads. They give way to `writes`.
+/// Saves backups while this node leads. Backups are throttled in favour of `writes`.
 pub(crate) async fn run(node: Node, schedule: Schedule, options: CopyOptions, writes: Writes) {
     describe_gauge!(
         LAST,
@@ -145,18 +145,18 @@ struct Scheduled {
 impl Scheduled {
     async fn run(self) {
         loop {
-            let failure = self.look().await.err().map(|error| error.to_string());
+            let failure = self.tick().await.err().map(|error| error.to_string());
             if let Some(error) = &failure {
                 self.failures.increment(1);
                 tracing::error!(error, "a scheduled backup failed");
             }
             self.node.instruments().set_backup_failure(failure);
-            tokio::time::sleep(LOOK_INTERVAL.min(self.schedule.interval / 4)).await;
+            tokio::time::sleep(CHECK_INTERVAL.min(self.schedule.interval / 4)).await;
         }
     }
 
-    /// Does what is due on this member.
-    async fn look(&self) -> Result<(), ScheduleError> {
+    /// On the leader, saves a backup if one is due. On a follower, only preserves diverged backups.
+    async fn tick(&self) -> Result<(), ScheduleError> {
         if self.node.is_standby() {
             return Ok(());
         }
@@ -275,14 +275,14 @@ impl Scheduled {
         Ok(Point { revision, unix_ms })
     }
 
-    /// The last backup. Deletes those that are not to be kept.
+    /// Deletes the backups beyond the retained number, and returns the latest one.
     async fn rotate(&self, files: &Files) -> Result<Option<Saved>, ScheduleError> {
         let kept = self.schedule.kept;
         self.in_dir(files, move |files| files.rotate(kept).map_err(unreadable(files)))
             .await
     }
 
-    /// Runs `work` in the directory. If another machine has it and does not respond, this does not end, but is reported.
+    /// Runs `work` on a blocking thread. If the directory's file server hangs, this keeps waiting and reports the stall periodically.
     async fn in_dir<T: Send + 'static>(
         &self,
         files: &Files,
@@ -314,8 +314,8 @@ impl Scheduled {
         let point = match self.write(out).await {
             Ok(point) => point,
             Err(error) => {
-                // Otherwise it would take space until the next attempt. If the disk does not respond, this does not end
-                // either, and must not keep the error from being reported.
+                // Remove the partial file, which would take space until the next attempt. The timeout keeps a hung disk from suppressing
+                // the error report.
                 let _ = timeout(STALLED_AFTER, spawn_blocking(move || files.remove_part())).await;
                 return Err(error);
             }
@@ -337,7 +337,7 @@ impl Scheduled {
         loop {
             let piece = pieces.next().await.ok_or(ScheduleError::Interrupted)??;
             if std::mem::take(&mut is_first) {
-                // Only now is the size known. With small values, it is several times theirs.
+                // The first piece reveals the size of the backup. With small values, it is several times the size of the data.
                 let dir = self.schedule.dir.clone();
                 let bytes = piece.remaining_bytes;
                 let checked = spawn_blocking(move || check_space(&dir, bytes));
@@ -428,7 +428,7 @@ fn check_space(dir: &Path, backup_bytes: u64) -> Result<(), ScheduleError> {
 
 /// Checks a complete backup, and gives it its name.
 fn finish(files: &Files, point: Point) -> Result<(), ScheduleError> {
-    // Reads it again, if this node can: a backup that cannot be restored is worse than none.
+    // Verify the backup unless it is encrypted: a backup that cannot be restored is worse than none.
     if !files.is_encrypted {
         Backup::hash_of(&files.part()).map_err(|error| ScheduleError::Unusable(files.part(), error))?;
     }

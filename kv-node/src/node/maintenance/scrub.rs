@@ -12,13 +12,13 @@ use crate::{
     telemetry::scrub as metrics,
 };
 
-/// Bytes that are verified at a time …
+/// Bytes verified in one slice.
 const SCRUB_SLICE_BYTES: u64 = 1 << 20;
-/// … and the pause before each slice. That makes 3.5 GiB an hour.
+/// Pause before each slice, which limits the scrub to 3.5 GiB an hour.
 const SCRUB_PAUSE: Duration = Duration::from_secs(1);
 /// Time from the end of one pass to the next.
 const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
-/// The same after a pass that has failed, so that the log keeps reporting it.
+/// Time from a failed pass to the next. It is shorter, so that the log keeps reporting the failure.
 const SCRUB_RETRY: Duration = Duration::from_secs(60 * 60);
 
 /// Scrubs the store until the node stops.

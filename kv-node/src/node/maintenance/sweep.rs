@@ -7,15 +7,15 @@ use tokio::time::Instant;
 
 use crate::runtime::blocking::spawn_blocking;
 
-/// The pause after a slice is so many times as long as the slice, which leaves most of the time to requests …
+/// The pause after a slice is this many times as long as the slice, which leaves most of the time to requests.
 const PAUSE_FACTOR: u32 = 4;
-/// … within these bounds.
+/// Bounds for the pause after a slice.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 /// How often the sweeper looks for work.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Does both, a slice at a time.
+/// Removes compacted revisions and saves the index, one slice at a time.
 pub(crate) async fn sweep(store: Store, quota_bytes: u64) {
     loop {
         let store = store.clone();

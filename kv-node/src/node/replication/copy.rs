@@ -1,4 +1,4 @@
-//! Writes copies to the log of a standby, in entries that it accepts.
+//! Proposes replicated changes to a standby's log, split into entries within the log's size limit.
 
 use kv_core::{
     Authorship, Copied, Record, Revision, StandbyChange,
@@ -14,7 +14,7 @@ use crate::{
     runtime::blocking::block_in_place,
 };
 
-/// More than a record takes in an entry besides its key and value, with its author.
+/// Upper bound for the size of a record and its author in an entry, excluding the key and value.
 const RECORD_OVERHEAD_BYTES: usize = 128;
 
 type Records = [(Revision, Record)];
@@ -36,7 +36,7 @@ fn bytes_of(records: &Records) -> usize {
     records.iter().map(bytes).sum::<usize>() + RECORD_OVERHEAD_BYTES * records.len()
 }
 
-/// Divides records between revisions. A part has more than `bytes_max` only if it is a single revision.
+/// Splits records at revision boundaries. A part exceeds `bytes_max` only if it is a single revision.
 fn divide(records: &Records, bytes_max: usize) -> Vec<&Records> {
     let mut parts = Vec::new();
     let mut start = 0;
@@ -80,7 +80,7 @@ impl Leader<'_> {
             return self.log(StandbyChange::Copy(copied), authors).await;
         }
         let records = std::mem::take(&mut copied.records);
-        // After an interruption, the source sends nothing again that came before the standby's revision.
+        // Apply the metadata first: after an interruption, the source does not resend anything before the standby's revision.
         if copied.leases.is_some() || copied.auth.is_some() {
             let metadata = Copied {
                 revision: 0,
@@ -99,7 +99,7 @@ impl Leader<'_> {
             if is_large {
                 self.copy_large(part, authors, last <= compacted).await?;
             } else if self.is_beyond_any_entry(part) {
-                // A member that does not respond may be the only reason, so the caller tries again.
+                // The cause may only be an unresponsive member whose release is unknown, so the caller retries.
                 return Err(NotApplied::NotUpgraded.into());
             } else {
                 let part = Copied {

@@ -1,4 +1,4 @@
-//! Carries out the decisions of `failover` while this node leads, and reports them.
+//! Executes the decisions of `failover` while this node leads, and publishes the standby's status.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     copy::Leader,
     error::ReplicationError,
-    failover::{Action, Event, Failover, Heard, SourceKind, View},
+    failover::{Action, Event, Failover, SourceKind, SourceStatus, View},
     replicator::Replicator,
     upstream::Transfer,
 };
@@ -22,17 +22,17 @@ use crate::{
         Node,
         copies::{CopyOptions, LastFailure, POLL_INTERVAL, Upstream},
     },
-    telemetry::copies as metrics,
+    telemetry::archive_status as metrics,
 };
 
-/// Pause after a failure, and between two looks at a former primary.
+/// Pause after a failure, and between two checks of a former primary.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// A source counts its keys before it sends the first byte of a backup.
-const BACKUP_PATIENCE: Duration = Duration::from_secs(30);
+/// Minimum stall timeout during a backup download. A source counts its keys before it sends the first byte.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 const NOT_FOLLOWING: &str = "its leader lacks --standby-of: give all members the flag";
 
-/// Follows the source while this node leads. Without one, it only carries out a forced promotion. `dir` takes a full backup.
+/// Follows the source while this node leads. Without a source, only executes forced promotions. Full backups are downloaded to `dir`.
 pub(crate) async fn run(node: Node, options: CopyOptions, dir: PathBuf) {
     loop {
         if options.upstream.is_none() {
@@ -55,7 +55,7 @@ pub(crate) async fn run(node: Node, options: CopyOptions, dir: PathBuf) {
         let lead = || driver.lead(driver.upstream.map(replicator));
         tokio::select! {
             () = node.while_leading(term, || driver.report()) => {}
-            () = driver.failure.despite_panics("follow the source", lead) => {}
+            () = driver.failure.restart_on_panic("follow the source", lead) => {}
         }
         node.inner.copies.lock().standby = None;
         metrics::standby(&copies::Standby::default());
@@ -75,7 +75,7 @@ struct Driver<'a> {
 #[derive(Clone, Default)]
 struct Status {
     source_revision: Option<i64>,
-    /// When the cluster last had everything, also as the time of day.
+    /// When the standby was last fully caught up, by the monotonic clock and in Unix milliseconds.
     complete: Option<(Instant, u64)>,
     promotion_error: Option<String>,
     forced_because: Option<String>,
@@ -141,7 +141,7 @@ impl Driver<'_> {
                 .or(self.upstream.is_none().then(|| NOT_FOLLOWING.to_owned()));
         }
         metrics::standby(&report);
-        // The command that has forced a promotion still wants the reason.
+        // Keep reporting after a forced promotion, because the command that requested it still needs the reason.
         let shown = (state.is_some() || report.forced_because.is_some()).then_some(report);
         let before = std::mem::replace(&mut self.leader.node.inner.copies.lock().standby, shown);
         if let Some(state) = state.filter(|state| before.is_none_or(|before| before.state() != Some(*state)))
@@ -249,7 +249,7 @@ impl Driver<'_> {
         &self,
         replicator: &mut Replicator<'_>,
         look_again: bool,
-    ) -> Result<Heard, ReplicationError> {
+    ) -> Result<SourceStatus, ReplicationError> {
         let node = self.leader.node;
         let began = (Instant::now(), node.unix_ms());
         let heard = replicator.step(look_again).await?;
@@ -271,7 +271,7 @@ impl Driver<'_> {
         self.leader.change(StandbyChange::Abandon { id }).await
     }
 
-    /// Resolves once an action that depends on the source has moved nothing for too long. The source may never answer.
+    /// Resolves once an action that depends on the source has made no progress within its timeout. The source may never answer.
     async fn stall(&self, action: &Action, failover: &Failover) {
         let Some(upstream) = self.upstream.filter(|_| {
             matches!(
@@ -294,17 +294,17 @@ impl Driver<'_> {
                 moved_at = Instant::now();
             }
             let least = if self.transfer.download(upstream).is_some() {
-                BACKUP_PATIENCE
+                BACKUP_TIMEOUT
             } else {
                 Duration::ZERO
             };
-            if moved_at.elapsed() >= failover.patience(&self.view()).max(least) {
+            if moved_at.elapsed() >= failover.timeout(&self.view()).max(least) {
                 return;
             }
         }
     }
 
-    /// Notes an error for the status. Returns what the decisions need to know.
+    /// Records any error for the status, and converts the result into an event for [`Failover`].
     fn note(&self, performed: Result<Option<Event>, ReplicationError>) -> Option<Event> {
         let event = performed.unwrap_or_else(|error| {
             Some(Event::Failed {
@@ -315,7 +315,7 @@ impl Driver<'_> {
         let failure = match &event {
             Some(
                 Event::Failed { why, .. }
-                | Event::Followed(Heard {
+                | Event::Followed(SourceStatus {
                     left_behind: Some(why),
                     ..
                 }),
@@ -339,7 +339,7 @@ impl Driver<'_> {
     }
 }
 
-/// The state that the status shows, if the cluster has any to do with failover.
+/// The state shown in the status; `None` if the cluster takes no part in failover.
 fn state_of(view: &View, was_complete: bool) -> Option<StandbyState> {
     Some(match view.role {
         Role::Primary => view.source.map(|_| StandbyState::Primary)?,

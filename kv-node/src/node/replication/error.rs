@@ -1,10 +1,10 @@
-//! Why a step of replication has failed.
+//! Errors of standby replication.
 
 use kv_archive::ArchiveError;
 
 use crate::node::charter::NotApplied;
 
-/// The texts appear in the status.
+/// Why a replication step has failed. The messages appear in the status.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReplicationError {
     #[error(transparent)]
@@ -53,7 +53,7 @@ pub(super) enum ReplicationError {
 }
 
 impl ReplicationError {
-    /// Whether another attempt cannot help before somebody has changed something.
+    /// Whether retrying is pointless until an operator or the source changes something.
     pub(super) fn is_lasting(&self) -> bool {
         use ArchiveError::{Damaged, Key};
         matches!(

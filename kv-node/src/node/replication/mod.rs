@@ -1,9 +1,9 @@
-//! A cluster as the standby of another one: following it, and taking over from it. The leader does all of it.
+//! Standby replication: following another cluster, and taking over from it. Runs only on the leader.
 //!
 //! | module | contents |
 //! | --- | --- |
 //! | `failover` | what the leader does next, without I/O or a clock |
-//! | `driver` | carries that out, and reports it |
+//! | `driver` | executes those decisions, and publishes the status |
 //! | `replicator`, `seed` | apply the stream of changes; and a full backup, where the stream does not reach back far enough |
 //! | `copy` | divides a copy into entries of the log |
 //! | `takeover` | the last steps of a promotion |

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     copy::Leader,
     error::ReplicationError,
-    failover::Heard,
+    failover::SourceStatus,
     seed,
     upstream::{self, Cursor, Fetched, Next, Transfer, Wanted},
 };
@@ -23,21 +23,21 @@ use crate::{
 /// After a full backup could not be applied, such as for lack of space, it is tried again after this pause.
 const SEED_PAUSE: Duration = Duration::from_secs(10);
 
-/// Follows during one term as the leader.
+/// Follows the source during one term as the leader.
 pub(super) struct Replicator<'a> {
     leader: Leader<'a>,
     upstream: &'a Upstream,
-    /// For a full backup, while it is copied.
+    /// The directory for a downloaded full backup.
     dir: &'a Path,
     transfer: &'a Transfer,
     cursor: Cursor,
-    /// The history of the source when it was last heard of.
+    /// The source's lineage, as of the last applied changes.
     source_history: Option<Lineage>,
     /// A backup that is not applied completely. The source may be lost before it can send another.
     fetched: Option<Fetched>,
-    /// The last failure with a full backup, until it is time for the next attempt.
+    /// The earliest time for the next attempt after a full backup has failed.
     seed_after: Instant,
-    /// Whether the archive that it followed knows that this cluster has taken over.
+    /// Whether the source's archive has been told that this cluster has taken over.
     has_replaced: bool,
 }
 
@@ -70,15 +70,15 @@ impl<'a> Replicator<'a> {
     }
 
     /// Copies the next changes.
-    pub(super) async fn step(&mut self, look_again: bool) -> Result<Heard, ReplicationError> {
-        // Only a step that succeeds keeps its place. One that is cancelled may have read changes without applying them.
+    pub(super) async fn step(&mut self, look_again: bool) -> Result<SourceStatus, ReplicationError> {
+        // Only a successful step puts the cursor back. A cancelled one may have read changes without applying them.
         let mut cursor = std::mem::take(&mut self.cursor);
         self.has_replaced = false;
         let node = self.leader.node;
         let role = node.role();
         let revision = node.store().revision();
         let Some(cluster_id) = role.other() else {
-            return self.identify().await.map(|()| Heard::default());
+            return self.identify().await.map(|()| SourceStatus::default());
         };
         // The successor of a fenced cluster is about to begin a timeline.
         let expects_timeline = look_again || matches!(role, Role::Fenced { .. });
@@ -91,7 +91,7 @@ impl<'a> Replicator<'a> {
             cluster_id,
             history: own.as_ref(),
         };
-        // The stream may reach back to a copy that was interrupted, but lacks the leases that come at its end.
+        // Interrupted seeding must finish from a backup. The stream may reach back far enough, but lacks the leases that are copied last.
         let next = match role {
             Role::Seeding { .. } => Next::Backup,
             _ => {
@@ -100,9 +100,9 @@ impl<'a> Replicator<'a> {
                     .await?
             }
         };
-        let mut heard = Heard {
+        let mut heard = SourceStatus {
             is_complete: true,
-            ..Heard::default()
+            ..SourceStatus::default()
         };
         match next.after(cursor.held.take()) {
             Next::Changes(changes) => {
@@ -119,9 +119,9 @@ impl<'a> Replicator<'a> {
                 } else {
                     let evidence = self.evidence(&changes, revision)?;
                     if evidence == Evidence::Lacking && self.needs_comparison(&changes, wanted, revision) {
-                        return self.seed(wanted, &cursor).await.map(|()| Heard::default());
+                        return self.seed(wanted, &cursor).await.map(|()| SourceStatus::default());
                     }
-                    self.weigh(evidence, theirs).await?;
+                    self.record_dispute(evidence, theirs).await?;
                     self.check(&changes, wanted, theirs, evidence)?;
                     self.join(role, theirs).await?;
                     self.apply(*changes).await?;
@@ -130,7 +130,7 @@ impl<'a> Replicator<'a> {
                 }
             }
             Next::Nothing => {}
-            Next::Backup => return self.seed(wanted, &cursor).await.map(|()| Heard::default()),
+            Next::Backup => return self.seed(wanted, &cursor).await.map(|()| SourceStatus::default()),
         }
         if heard.is_complete && !matches!(node.role(), Role::Fenced { .. }) {
             heard.left_behind = left_behind(&cursor, self.own_id());
@@ -166,13 +166,17 @@ impl<'a> Replicator<'a> {
             && changes.compacted > revision
     }
 
-    /// Whether a source with this history is known to have other writes in it than this cluster.
+    /// Whether a source with this lineage is known to have different writes than this cluster under the same lineage ID.
     fn is_disputed(&self, theirs: Option<&Lineage>) -> bool {
         theirs.is_some_and(|theirs| self.leader.node.charter().disputed == Some(theirs.id))
     }
 
     /// Remembers that a source contradicts this cluster under the same ID, and fails until the source proves the opposite.
-    async fn weigh(&self, evidence: Evidence, theirs: Option<&Lineage>) -> Result<(), ReplicationError> {
+    async fn record_dispute(
+        &self,
+        evidence: Evidence,
+        theirs: Option<&Lineage>,
+    ) -> Result<(), ReplicationError> {
         let Leader { node, term, .. } = self.leader;
         let seen = node.charter();
         let shared = theirs
@@ -202,7 +206,7 @@ impl<'a> Replicator<'a> {
         theirs: Option<&Lineage>,
         evidence: Evidence,
     ) -> Result<(), ReplicationError> {
-        // Changes that follow on each other are some evidence themselves.
+        // Without lineages or timestamps to compare, contiguous revisions are accepted as evidence.
         let is_unnamed = evidence == Evidence::Lacking && wanted.history.zip(theirs).is_none();
         if changes.cluster_id != wanted.cluster_id
             || !(is_unnamed || is_same_history(wanted.history, theirs, evidence))
@@ -219,7 +223,8 @@ impl<'a> Replicator<'a> {
         }
     }
 
-    /// Takes on the history of a source that is known to continue this cluster's. A fenced cluster has seen it take over then.
+    /// Adopts the lineage of a source that is known to continue this cluster's history. A fenced cluster also records that its successor
+    /// has taken over.
     async fn join(&self, role: Role, theirs: Option<&Lineage>) -> Result<(), ReplicationError> {
         let Leader { node, term, .. } = self.leader;
         let seen = node.charter();
@@ -314,7 +319,7 @@ impl<'a> Replicator<'a> {
             && is_same_history(wanted.history, history.as_ref(), evidence);
         planted!("compacted-counts-as-same-history" => let is_same = true);
         if evidence == Evidence::Contradicts {
-            self.weigh(evidence, history.as_ref()).await?;
+            self.record_dispute(evidence, history.as_ref()).await?;
         }
         if own > State::FIRST_REVISION && !is_same {
             return Err(ReplicationError::OtherHistory);
@@ -326,7 +331,7 @@ impl<'a> Replicator<'a> {
         seed::copy(self.leader, wanted.cluster_id, database, &summary, self.transfer).await
     }
 
-    /// Asks the source to stop its writes. Returns whether that names its tenure.
+    /// Asks the source to stop its writes. Returns whether the fence is conditional on the source's tenure.
     pub(super) async fn fence(&self, token: u32) -> Result<bool, ReplicationError> {
         let tenure = self.source_history.as_ref().map(Lineage::tenure);
         self.upstream
@@ -346,7 +351,7 @@ impl<'a> Replicator<'a> {
         }
     }
 
-    /// For a cluster that accepts writes: makes sure that the other one does not.
+    /// On a primary, makes sure that the other cluster does not accept writes as well.
     pub(super) async fn guard(&mut self) -> Result<(), ReplicationError> {
         // A former primary can return at any time, and be fenced at any time.
         self.cursor = Cursor::default();
@@ -365,12 +370,12 @@ impl<'a> Replicator<'a> {
             Upstream::Cluster(client, _) => client,
         };
         let (history, revision) = match client.standby_and_history().await {
-            // An empty one may be about to become the standby.
+            // An empty cluster is no rival, because it may be about to become the standby.
             Ok((history, other)) if other.source.is_none() && other.revision > State::FIRST_REVISION => {
                 (upstream::lineage(history.as_deref())?, other.revision)
             }
             Err(refused) if refused.is_refusal() => return Err(refused.into()),
-            // It may be gone for good.
+            // An unreachable cluster is no error, because it may be gone permanently.
             _ => return Ok(()),
         };
         let other = (Epoch::of(revision), history.as_ref());
@@ -385,7 +390,7 @@ impl<'a> Replicator<'a> {
             let fence = Source::diverged(self.upstream.cluster_id().await?);
             Ok(node.fence_self(term, &charter, fence).await?)
         } else if node.is_standby() {
-            // The other one has just taken over.
+            // The other cluster has just taken over.
             Ok(())
         } else {
             Err(ReplicationError::TwoPrimaries)
@@ -393,7 +398,7 @@ impl<'a> Replicator<'a> {
     }
 }
 
-/// Whether one primary has replaced another by force. That includes one that was started again with empty disks.
+/// Whether one primary has replaced another by force, including a primary that was restarted with empty disks.
 fn supersedes(
     (epoch, history): (Epoch, Option<&Lineage>),
     (other_epoch, other): (Epoch, Option<&Lineage>),
@@ -441,7 +446,7 @@ fn follows(changes: &Changes, own_id: u64) -> bool {
     changes.source.is_some_and(|theirs| theirs.cluster_id == own_id)
 }
 
-/// Why a standby that has everything of its source is behind nevertheless.
+/// Why a standby is outdated although it has caught up with its source.
 fn left_behind(cursor: &Cursor, own_id: u64) -> Option<String> {
     planted!("left-behind-unnoticed" => return None);
     let what = match (cursor.role, cursor.replaced_by) {
@@ -449,7 +454,7 @@ fn left_behind(cursor: &Cursor, own_id: u64) -> Option<String> {
             format!("its source has handed over to cluster {by:x}")
         }
         (Some(Role::Diverged { by }), _) => format!("cluster {by:x} has replaced its source by force"),
-        // It gets the changes of its source's successor through its source.
+        // The source is a standby itself, and relays the changes of its successor.
         (Some(Role::Succeeded { .. } | Role::Following { .. }), _) => return None,
         (_, Some(number)) => {
             format!("another cluster writes timeline {number} of the archive in place of its source")

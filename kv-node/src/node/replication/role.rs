@@ -28,7 +28,7 @@ impl Node {
         matches!(self.role(), Role::Seeding { .. })
     }
 
-    /// Whether it was the primary until another cluster took over.
+    /// Whether this cluster was the primary until another one took over.
     pub(crate) fn is_superseded(&self) -> bool {
         is_fenced(*self.inner.source.borrow())
     }
@@ -38,7 +38,7 @@ impl Node {
         self.until_source(is_fenced).await;
     }
 
-    /// Resolves once what the cluster is a standby of meets a condition.
+    /// Resolves once the cluster's replication source satisfies `condition`.
     pub(super) async fn until_source(&self, condition: impl Fn(Option<Source>) -> bool) {
         let mut source = self.inner.source.clone();
         // Raft has stopped, so nothing will change.

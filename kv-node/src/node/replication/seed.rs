@@ -268,7 +268,8 @@ mod tests {
             revisions in 1..15_usize,
         ) {
             let record = |(main, sub)| Ok((Revision { main, sub }, Record::Delete { key: "kept".into() }));
-            let (records, window) = (places.iter().copied().map(record), 10..10 + revisions as i64);
+            let records = places.iter().copied().map(record);
+            let window = 10..10 + revisions as i64;
             let all = with_deletions(records, vec!["stale".into(); keys], window.clone());
             let all: Vec<_> = all.map(Result::unwrap).collect();
             prop_assert!(all.is_sorted_by(|a, b| a.0 < b.0));

@@ -67,7 +67,7 @@ impl Leader<'_> {
         self.finish_forcing().await
     }
 
-    /// It is safe to interrupt this, and to repeat it.
+    /// Completes a forced promotion. Safe to interrupt and to repeat.
     pub(super) async fn finish_forcing(self) -> Result<(), ReplicationError> {
         let id = self.settle().await?;
         let store = self.node.store();

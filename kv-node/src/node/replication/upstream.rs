@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use super::error::ReplicationError;
 use crate::{node::copies::Upstream, runtime::blocking::block_in_place};
 
-/// How often a standby looks whether its source has begun another timeline. The old one would just seem to have no more changes.
+/// How often a standby checks whether its source has begun a new timeline. The old timeline would only appear idle.
 const TIMELINE_INTERVAL: Duration = Duration::from_secs(10);
 
 impl fmt::Display for Upstream {
@@ -39,19 +39,19 @@ impl fmt::Display for Upstream {
     }
 }
 
-/// The cluster that a standby follows, and the history that it has of it.
+/// The cluster that a standby follows, and the lineage that the standby has copied from it.
 #[derive(Clone, Copy)]
 pub(super) struct Wanted<'a> {
     pub cluster_id: u64,
     pub history: Option<&'a Lineage>,
 }
 
-/// What a source has for a standby.
+/// The result of asking a source for changes.
 pub(super) enum Next {
     Changes(Box<Changes>),
     /// An archive has nothing new.
     Nothing,
-    /// Its stream does not reach back far enough.
+    /// The change stream does not reach back far enough, so a full backup is needed.
     Backup,
 }
 
@@ -70,34 +70,34 @@ impl Next {
     }
 }
 
-/// A place in the stream of a source. After an error, it has to be replaced.
+/// A position in a source's change stream. It must be discarded after an error.
 #[derive(Default)]
 pub(super) struct Cursor {
-    /// For a cluster: the entry of its log up to which the standby has its metadata.
+    /// If the source is a cluster: the index in its log up to which the standby has the metadata.
     index: u64,
-    /// For an archive: the number of the timeline, and when that was last known to be the cluster's latest.
+    /// If the source is an archive: the timeline's number and reader. `refreshed_at` is when it was last known to be the source's latest.
     log: Option<(u32, LogReader)>,
-    looked_at: Option<Instant>,
-    /// The revision at which that timeline ended then.
+    refreshed_at: Option<Instant>,
+    /// The last revision of the timeline at `refreshed_at`.
     pub end: Option<i64>,
-    /// The timeline of another cluster that had taken its place by then.
+    /// The timeline of another cluster that had replaced the source by `refreshed_at`.
     pub replaced_by: Option<u32>,
-    /// The history of the source at this place.
+    /// The source's lineage at this position.
     pub history: Option<Lineage>,
-    /// Its role at the end of the last changes that were all it had.
+    /// The source's role after the last changes; `None` if it had further changes.
     pub role: Option<Role>,
-    /// Changes before this place that are not applied yet. They have no records.
+    /// Changes before this position that are not applied yet. They contain no records.
     pub held: Option<Box<Changes>>,
 }
 
 impl Cursor {
-    /// Makes the next step look whether the source has begun another timeline.
+    /// Makes the next step check whether the source has begun a new timeline.
     pub(super) fn expect_timeline(&mut self) {
-        self.looked_at = None;
+        self.refreshed_at = None;
     }
 }
 
-/// What has arrived from the source. Deadlines go by this, and not by the size of what is to come.
+/// The progress of transfers from the source. Timeouts depend on progress, not on the size of a transfer.
 #[derive(Default)]
 pub(super) struct Transfer {
     /// Bytes from a cluster, and one for each piece of local work.
@@ -111,7 +111,7 @@ impl Transfer {
         self.moved.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Grows whenever anything moves.
+    /// A counter that increases with any progress.
     pub(super) fn moved(&self, upstream: &Upstream) -> u64 {
         let of_archive = match upstream {
             Upstream::Archive(archive) => archive.received_bytes(),
@@ -128,7 +128,7 @@ impl Transfer {
         Some(download)
     }
 
-    /// A download lasts until the result is dropped.
+    /// Registers a download, which lasts until the returned guard is dropped.
     fn begin(&self, upstream: &Upstream, total: Option<u64>) -> impl Drop {
         struct Running<'a>(&'a Transfer);
         impl Drop for Running<'_> {
@@ -151,7 +151,7 @@ impl Upstream {
     /// Timeout for another cluster's answer to begin, and for each part of it.
     pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-    /// The pause after the standby has got everything. A cluster waits for changes itself.
+    /// The pause after the standby has caught up. It is short for a cluster, which holds the request until there are changes.
     pub(super) fn pause(&self) -> Duration {
         match self {
             Upstream::Cluster(..) => Duration::from_millis(20),
@@ -169,7 +169,7 @@ impl Upstream {
                 .map_or(0, |header| header.cluster_id)),
             Upstream::Archive(archive) => {
                 let timelines = archive.timelines().await?;
-                // A standby that began with the cluster before it would be left behind.
+                // Prefer an upcoming timeline: a standby that followed its predecessor would be left behind.
                 let default = upcoming(&timelines).or(timelines.last());
                 let default = default.ok_or(ReplicationError::NoTimeline)?;
                 match default.rivals().first() {
@@ -183,7 +183,7 @@ impl Upstream {
         }
     }
 
-    /// What comes after a revision.
+    /// Fetches the changes after `revision`.
     pub(super) async fn next(
         &self,
         cursor: &mut Cursor,
@@ -268,7 +268,7 @@ impl Upstream {
         }
     }
 
-    /// Takes [`Upstream::fence`] back, unless it has arrived.
+    /// Withdraws [`Upstream::fence`], unless the source has already received it.
     pub(super) async fn withdraw(&self, wanted: Wanted<'_>) -> Result<(), ReplicationError> {
         match self {
             Upstream::Cluster(..) => Ok(()),
@@ -284,12 +284,12 @@ async fn next_in_archive(
     revision: i64,
 ) -> Result<Next, ReplicationError> {
     if cursor
-        .looked_at
+        .refreshed_at
         .is_none_or(|at| at.elapsed() >= TIMELINE_INTERVAL)
     {
-        look(archive, cursor, wanted, revision).await?;
+        refresh_timeline(archive, cursor, wanted, revision).await?;
     }
-    let (_, log) = cursor.log.as_mut().expect("it was opened at the first look");
+    let (_, log) = cursor.log.as_mut().expect("it was opened by the first refresh");
     loop {
         let segment = match log.next().await {
             // A later full backup can bridge the damage.
@@ -320,7 +320,7 @@ async fn next_in_archive(
 }
 
 /// Moves the cursor to the latest timeline of the source, and notes whether another cluster has taken its place.
-async fn look(
+async fn refresh_timeline(
     archive: &Archive,
     cursor: &mut Cursor,
     wanted: Wanted<'_>,
@@ -335,7 +335,7 @@ async fn look(
         )
     });
     let own = own_timeline(timelines, wanted)?;
-    // A former primary goes on with its timeline as a standby, and a restore for practice replaces nothing.
+    // Neither a former primary that continues its timeline as a standby nor a practice restore is a successor.
     let is_other = |(number, cluster_id, tenure): &(u32, Option<u64>, Option<Tenure>)| {
         let is_successor = match tenure.zip(own.lineage().map(Lineage::tenure)) {
             Some((theirs, own)) => theirs.history != own.history || theirs.promotions > own.promotions,
@@ -353,12 +353,12 @@ async fn look(
     {
         cursor.log = Some((own.number, open_log(archive, &own, revision).await?));
     }
-    cursor.looked_at = Some(Instant::now());
+    cursor.refreshed_at = Some(Instant::now());
     Ok(())
 }
 
 async fn open_log(archive: &Archive, timeline: &Timeline, revision: i64) -> Result<LogReader, ArchiveError> {
-    // A backup has all that came before it, so damage there does not matter.
+    // A backup contains all earlier changes, so damage before it does not matter.
     let passed = timeline
         .backups
         .iter()
@@ -369,7 +369,7 @@ async fn open_log(archive: &Archive, timeline: &Timeline, revision: i64) -> Resu
     }
 }
 
-/// The latest timeline of a cluster, of the standby's history if it has one there.
+/// The latest timeline of the wanted cluster, preferring those with the standby's lineage.
 fn own_timeline(timelines: Vec<Timeline>, wanted: Wanted<'_>) -> Result<Timeline, ReplicationError> {
     let is_wanted = |timeline: &Timeline| {
         timeline
@@ -404,7 +404,7 @@ async fn set_fence(
     Ok(archive.set_fence(timeline.number, fence).await?)
 }
 
-/// Gives another cluster a fenced source, if it is still in this tenure.
+/// Fences another cluster, if it is still in this tenure.
 pub(super) async fn fence(
     client: &Client,
     source: Source,

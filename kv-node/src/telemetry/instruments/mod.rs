@@ -1,4 +1,4 @@
-//! What a node measures for people who watch the cluster: how long requests take, when log entries reach each stage,
+//! Measurements for the console and `quorate top`: how long requests take, when log entries reach each stage,
 //! which keys are written most, who sends most requests, and what has happened.
 //!
 //! Measuring costs time in every request, so it is off unless somebody watches. Only the timeline, the ages of revisions and the
@@ -130,7 +130,7 @@ impl Instruments {
         &self.0.clients
     }
 
-    /// What has happened.
+    /// The recent cluster events.
     pub(crate) fn timeline(&self) -> &Timeline {
         &self.0.timeline
     }

@@ -1,4 +1,4 @@
-//! What has happened, as far as this node knows.
+//! The recent cluster events that this node knows of, such as elections, outages and alarms.
 
 use kv_proto::cluster::Event;
 use parking_lot::Mutex;
@@ -24,7 +24,7 @@ pub(crate) enum Kind {
     Health,
     /// The member with this ID stopped responding to the leader.
     Outage(u64),
-    /// It responds again.
+    /// The member with this ID responds again.
     Recovery(u64),
     /// An alarm was raised or disarmed.
     Alarm,
@@ -104,13 +104,13 @@ impl Timeline {
         self.events.lock().clone()
     }
 
-    /// Those that only one member notices, and passes on to the others.
+    /// The events that only one member notices, and passes on to the others.
     pub(crate) fn shared(&self) -> Vec<Event> {
         let events = self.events.lock();
         events.iter().filter(|event| is_shared(event)).cloned().collect()
     }
 
-    /// Waits until this node has noted such an event since the last call.
+    /// Waits until this node has recorded an event to share since the last call.
     pub(crate) async fn has_more_to_share(&self) {
         self.more_to_share.notified().await;
     }

@@ -62,7 +62,7 @@ impl Files {
         self.dir.join(name)
     }
 
-    /// Hidden, so that scripts which look for backups do not find it.
+    /// The path of the index. The file is hidden, so that scripts which look for backups skip it.
     fn index(&self) -> PathBuf {
         self.dir
             .join(format!(".{}{:x}.json", self.prefix(), self.lineage_id))
@@ -154,7 +154,7 @@ impl Files {
             is_passed_on: false,
         };
         let file = self.dir.join(&entry.name);
-        // Before the rename, so that a crash leaves no backup outside the index. An entry without its file has no effect.
+        // Update the index before the rename, so that a crash leaves no backup unlisted. An entry without its file has no effect.
         self.update(|own| {
             own.retain(|one| one.fingerprint != entry.fingerprint);
             own.push(entry);

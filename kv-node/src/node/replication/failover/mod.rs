@@ -1,6 +1,6 @@
-//! What the leader of a cluster with a source does next. It has no I/O and no clock; `transcripts/` shows its decisions.
+//! The failover state machine, which chooses the leader's next action. No I/O and no clock; `transcripts/` shows its decisions.
 //!
-//! A promotion is asked for in the log, so it survives a change of the leader, and no copy can arrive after it.
+//! A promotion is requested through the log, so it survives a change of the leader, and no copy can arrive after it.
 //!
 //! **Without force**, this cluster accepts writes only once the stream shows that the primary has stopped for this very attempt: so it has
 //! every write, and the two never accept writes at the same time. Meanwhile each cluster is a standby of the other, and the fenced one copies
@@ -8,7 +8,7 @@
 //!
 //! **With force**, it tries the same, and otherwise skips to the next epoch, by which the old primary knows that it has been replaced.
 //!
-//! **Every attempt ends.** Only a new revision renews its patience, and it catches up only with what the source had when it began.
+//! **Every attempt ends.** Only a new revision restarts its timeout, and it catches up only with what the source had when it began.
 //!
 //! An epoch begins at a multiple of 10^12 revisions. A fence names the tenure of the primary that it is meant for, so a fence that arrives late
 //! has no effect.
@@ -21,16 +21,16 @@ use std::time::Duration;
 use kv_core::internals::{Promotion, Role};
 
 /// A planned promotion is given up after this time without progress.
-const PLANNED_PATIENCE: Duration = Duration::from_secs(15);
-/// A forced one stops waiting for the primary after this time, …
-const FORCED_PATIENCE: Duration = Duration::from_secs(5);
-/// … and after this one for an archive that may have more.
-const ARCHIVE_PATIENCE: Duration = Duration::from_secs(30);
-/// Without a promotion, a step is only cancelled if it hangs.
-const FOLLOWING_PATIENCE: Duration = Duration::from_secs(120);
-/// A step that began before a promotion was asked for goes on only as long as it moves.
-const EARLIER_STEP_PATIENCE: Duration = Duration::from_secs(1);
-/// A step that has failed after a long download gets another chance, until so many have failed.
+const PLANNED_TIMEOUT: Duration = Duration::from_secs(15);
+/// A forced promotion stops waiting for the primary after this time without progress.
+const FORCED_TIMEOUT: Duration = Duration::from_secs(5);
+/// Replaces [`FORCED_TIMEOUT`] if the source is an archive that may contain more changes.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Stall timeout of a step while no promotion is requested. It only catches steps that hang.
+const FOLLOWING_TIMEOUT: Duration = Duration::from_secs(120);
+/// Stall timeout of a step that was already running when the promotion was requested.
+const EARLIER_STEP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Failed steps after which an attempt may time out. A step that fails after a long download is thus retried.
 const FAILURES_MAX: u32 = 3;
 
 /// What `--standby-of` names.
@@ -50,11 +50,11 @@ pub(super) struct View {
     /// Whether nothing was ever written.
     pub is_unused: bool,
     pub source: Option<SourceKind>,
-    /// Whether `migrate` fills and promotes it.
+    /// Whether `migrate` fills and promotes this cluster.
     pub is_migrating: bool,
     /// Whether a seeding standby still has the state that it had before.
     pub has_fallback: bool,
-    /// Whether it has left the history of its source.
+    /// Whether a forced promotion has already left the source's lineage.
     pub is_forcing: bool,
 }
 
@@ -65,7 +65,7 @@ pub(super) enum Action {
     BecomeStandby,
     /// As the primary: makes sure that the other cluster accepts no writes.
     Guard,
-    /// Copies the next changes. The source may have begun another timeline just now if `look_again`.
+    /// Copies the next changes. With `look_again`, first checks whether the source has begun a new timeline.
     Follow {
         look_again: bool,
     },
@@ -73,11 +73,11 @@ pub(super) enum Action {
     Fence {
         token: u32,
     },
-    /// Takes that back as far as possible, so that it does not stop the primary later.
+    /// Withdraws the fence if possible, so that it cannot stop the primary later.
     Withdraw,
-    /// Accepts writes, having all those of the primary.
+    /// Starts to accept writes. The standby has all of the primary's writes.
     Promote,
-    /// Accepts writes without them, for this reason.
+    /// Starts to accept writes although some of the primary's may be missing, for the given reason.
     Force(String),
     /// Finishes what [`Action::Force`] has begun.
     FinishForcing,
@@ -85,50 +85,50 @@ pub(super) enum Action {
     Abandon(String),
 }
 
-/// What a step has learned about the source.
+/// The state of the source, as a replication step has observed it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Heard {
-    /// Its revision.
+pub(super) struct SourceStatus {
+    /// The source's latest revision.
     pub revision: Option<i64>,
-    /// Whether the standby has all that it had.
+    /// Whether the standby has caught up with the source.
     pub is_complete: bool,
-    /// Its role after the last changes, if they were applied.
+    /// The source's role after the last changes, if they were applied.
     pub role: Option<Role>,
-    /// Why no more changes will come from it, although another cluster has some.
+    /// Why the source will send no more changes, although another cluster has newer ones.
     pub left_behind: Option<String>,
 }
 
 /// How an action has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Event {
-    Followed(Heard),
-    /// `is_conditional` if the fence names a tenure, so that it can do no harm later.
+    Followed(SourceStatus),
+    /// The fence was sent. It `is_conditional` if it names a tenure, and so cannot stop a later primary.
     Fenced {
         is_conditional: bool,
     },
     Withdrawn,
-    /// `is_lasting` if another attempt cannot help.
+    /// The action has failed. The failure `is_lasting` if a retry cannot help.
     Failed {
         why: String,
         is_lasting: bool,
     },
-    /// It was cancelled, because nothing has moved for [`Failover::patience`].
+    /// The action was cancelled, because it made no progress for [`Failover::timeout`].
     Stalled,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Stage {
     Starting,
-    /// Up to the revision that the source had at first.
+    /// Copying up to `target`, the source's revision when the attempt began.
     CatchingUp {
         target: Option<i64>,
     },
     Fencing,
-    /// Until the stream shows the fence, which must come soon after the revision that the source had then.
+    /// Copying until the stream shows the fence, which must come soon after `target`, the source's revision after fencing.
     Draining {
         target: Option<i64>,
     },
-    /// With the reason why the primary has not handed over, if it has not.
+    /// Withdrawing the fence. An error says why the primary has not handed over.
     Withdrawing(Result<(), String>),
     Decided(Result<(), String>),
 }
@@ -141,7 +141,7 @@ struct Attempt {
     stage: Stage,
     revision: i64,
     progress_at: Duration,
-    /// Steps without progress since then, and why the last one had none.
+    /// The number of failed steps since `progress_at`. `failure` is the cause of the last one.
     failures: u32,
     failure: Option<String>,
     /// Whether the source has nothing more that could be read.
@@ -149,7 +149,7 @@ struct Attempt {
     is_conditional: bool,
 }
 
-/// The decisions of one leader.
+/// The failover state of one leader.
 #[derive(Debug, Default)]
 pub(super) struct Failover {
     attempt: Option<Attempt>,
@@ -187,28 +187,28 @@ impl Failover {
         }
     }
 
-    /// Takes note of how the last action has ended, with the view after it.
+    /// Records the outcome of the last action. `view` is the state after the action.
     pub(super) fn observe(&mut self, view: &View, now: Duration, event: Event) {
         if let Some(attempt) = &mut self.attempt {
             attempt.observe(view, now, event);
         }
     }
 
-    /// For how long an action may make no progress. A promotion can be asked for while one runs.
-    pub(super) fn patience(&self, view: &View) -> Duration {
+    /// How long an action may make no progress. The result changes if a promotion is requested while the action runs.
+    pub(super) fn timeout(&self, view: &View) -> Duration {
         match (view.promotion, &self.attempt) {
-            (None, _) => FOLLOWING_PATIENCE,
-            (Some(_), None) => EARLIER_STEP_PATIENCE,
-            (Some(promotion), Some(attempt)) => patience(promotion, view, attempt.is_exhausted),
+            (None, _) => FOLLOWING_TIMEOUT,
+            (Some(_), None) => EARLIER_STEP_TIMEOUT,
+            (Some(promotion), Some(attempt)) => timeout(promotion, view, attempt.is_exhausted),
         }
     }
 }
 
-fn patience(promotion: Promotion, view: &View, is_exhausted: bool) -> Duration {
+fn timeout(promotion: Promotion, view: &View, is_exhausted: bool) -> Duration {
     match promotion {
-        Promotion::Planned(_) => PLANNED_PATIENCE,
-        Promotion::Forced if view.source == Some(SourceKind::Archive) && !is_exhausted => ARCHIVE_PATIENCE,
-        Promotion::Forced => FORCED_PATIENCE,
+        Promotion::Planned(_) => PLANNED_TIMEOUT,
+        Promotion::Forced if view.source == Some(SourceKind::Archive) && !is_exhausted => ARCHIVE_TIMEOUT,
+        Promotion::Forced => FORCED_TIMEOUT,
     }
 }
 
@@ -268,13 +268,13 @@ impl Attempt {
         }
         let has_stalled = event == Event::Stalled;
         match event {
-            Event::Followed(heard) => self.hear(view, now, heard),
+            Event::Followed(heard) => self.observe_source(view, now, heard),
             Event::Fenced { is_conditional } => {
                 self.is_conditional = is_conditional;
                 self.enter(Stage::Draining { target: None }, now);
             }
             Event::Withdrawn => self.end_withdrawal(),
-            // That the fence stays is harmless, or does not change the outcome.
+            // Ignore a failed withdrawal if the remaining fence is harmless, or if the handover has failed anyway.
             _ if matches!(&self.stage, Stage::Withdrawing(handed_over) if self.is_conditional || handed_over.is_err()) => {
                 self.end_withdrawal()
             }
@@ -285,14 +285,14 @@ impl Attempt {
             }
             Event::Stalled => self.fail(self.failure.clone()),
         }
-        let patience = patience(self.promotion, view, self.is_exhausted);
-        let has_waited = self.failures >= FAILURES_MAX && now.saturating_sub(self.progress_at) >= patience;
+        let timeout = timeout(self.promotion, view, self.is_exhausted);
+        let has_waited = self.failures >= FAILURES_MAX && now.saturating_sub(self.progress_at) >= timeout;
         if has_stalled || has_waited {
-            self.give_up(now, patience);
+            self.give_up(now, timeout);
         }
     }
 
-    fn hear(&mut self, view: &View, now: Duration, heard: Heard) {
+    fn observe_source(&mut self, view: &View, now: Duration, heard: SourceStatus) {
         self.is_exhausted = heard.is_complete;
         let own_fence = Role::Fenced {
             by: view.own_id,
@@ -303,7 +303,7 @@ impl Attempt {
                 self.enter(Stage::Withdrawing(Ok(())), now)
             }
             _ if heard.left_behind.is_some() => self.fail(heard.left_behind),
-            // Otherwise both would be fenced, and neither could tell which has the last writes.
+            // A fenced cluster must not fence its source: with both fenced, neither could tell which has the last writes.
             Stage::CatchingUp { .. } if matches!(view.role, Role::Fenced { .. }) => {
                 self.fail(Some(
                     "the other cluster has not finished taking over from this one, so promote that one"
@@ -358,8 +358,8 @@ impl Attempt {
         }
     }
 
-    fn give_up(&mut self, now: Duration, patience: Duration) {
-        let unanswered = || format!("the primary has not answered within {} s", patience.as_secs());
+    fn give_up(&mut self, now: Duration, timeout: Duration) {
+        let unanswered = || format!("the primary has not answered within {} s", timeout.as_secs());
         let why = self.failure.take().unwrap_or_else(unanswered);
         match self.stage {
             Stage::Starting | Stage::CatchingUp { .. } => self.stage = Stage::Decided(Err(why)),

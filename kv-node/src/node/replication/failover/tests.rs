@@ -1,4 +1,4 @@
-//! Transcripts of promotions, and the laws of any sequence of events. `UPDATE_GOLDENFILES=1` rewrites the transcripts.
+//! Transcripts of promotions, and properties of any sequence of events. `UPDATE_GOLDENFILES=1` rewrites the transcripts.
 //!
 //! A command changes the view or reports an event, `after=N` seconds after the previous one. Its output is the next action.
 
@@ -7,7 +7,7 @@ use std::{error::Error, time::Duration};
 use kv_core::internals::{Promotion, Role};
 use proptest::prelude::*;
 
-use super::{Action, Event, Failover, Heard, SourceKind, View};
+use super::{Action, Event, Failover, SourceKind, SourceStatus, View};
 
 const OWN: u64 = 2;
 const OTHER: u64 = 1;
@@ -100,7 +100,7 @@ impl goldenscript::Runner for Leader {
                 let role = number("fence")?.map(|token| Role::Fenced { by: OWN, token });
                 let left_behind = words.first().map(|why| (*why).to_owned());
                 let is_complete = revision == Some(self.view.revision);
-                self.observe(Event::Followed(Heard {
+                self.observe(Event::Followed(SourceStatus {
                     revision,
                     is_complete,
                     role,
@@ -152,7 +152,7 @@ fn answer(leader: &mut Leader, action: &Action, choice: u8, more: i64) -> Event 
                 token: u32::from(choice),
             });
             let revision = Some(leader.view.revision + i64::from(choice == 2) * more);
-            Event::Followed(Heard {
+            Event::Followed(SourceStatus {
                 revision,
                 is_complete: revision == Some(leader.view.revision),
                 role,
