@@ -1,4 +1,4 @@
-//! Asks all members how they are.
+//! Polls all members for their state.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,13 +20,13 @@ use super::{
 use crate::{cluster::control::ControlError, format::types::Member};
 
 /// A member that does not respond within this time keeps its previous state in the report.
-const ANSWER_WITHIN: Duration = Duration::from_millis(900);
-/// The same for a member that has not responded the last time, so that it does not delay the others again.
-const ANSWER_AGAIN_WITHIN: Duration = Duration::from_millis(400);
-/// A member that is far away gets this many of its round trips more, for a connection, TLS and the call, …
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(900);
+/// Timeout for a member that missed the previous poll. It is shorter, so that the member does not delay the report again.
+const SILENT_MEMBER_TIMEOUT: Duration = Duration::from_millis(400);
+/// Round trips that are added to the timeout of a distant member, for connecting, TLS and the call.
 const ROUND_TRIPS: u32 = 4;
-/// … but no more than this.
-const ANSWER_WITHIN_MAX: Duration = Duration::from_millis(2500);
+/// Upper limit for the timeout, including those round trips.
+const RESPONSE_TIMEOUT_MAX: Duration = Duration::from_millis(2500);
 
 /// The last responses of a member, and when the latest one arrived.
 struct Heard {
@@ -38,16 +38,16 @@ struct Heard {
 /// How a member responded.
 enum Asked {
     Answered(u64, Box<StateResponse>),
-    /// It runs a release that does not know this call.
+    /// The member runs a release that does not support this call.
     IsOlder(u64),
     Silent(u64),
 }
 
-/// What is remembered from one round of questions to the next.
+/// State that is kept from one poll to the next.
 #[derive(Default)]
 pub(super) struct Memory {
     heard: BTreeMap<u64, Heard>,
-    /// When each member was first asked. For one of an older release: after its last response.
+    /// When each member was first polled. For a member with an older release, the first poll after its last response.
     asked_since: BTreeMap<u64, Instant>,
     /// Members that run a release without this call, and responded the last time.
     older: BTreeSet<u64>,
@@ -57,7 +57,7 @@ pub(super) struct Memory {
 
 impl Memory {
     /// Lets the next round wait less for this member.
-    pub(super) fn distrust(&mut self, id: Option<u64>) {
+    pub(super) fn mark_silent(&mut self, id: Option<u64>) {
         self.silent.extend(id);
     }
 
@@ -82,11 +82,11 @@ impl Overview {
             let link = links.iter().find(|link| link.to == format!("{id:x}"));
             let round_trip = Duration::from_micros(link.and_then(|link| link.round_trip_us).unwrap_or(0));
             let near = if memory.silent.contains(id) {
-                ANSWER_AGAIN_WITHIN
+                SILENT_MEMBER_TIMEOUT
             } else {
-                ANSWER_WITHIN
+                RESPONSE_TIMEOUT
             };
-            ANSWER_WITHIN_MAX.min(near + round_trip * ROUND_TRIPS)
+            RESPONSE_TIMEOUT_MAX.min(near + round_trip * ROUND_TRIPS)
         };
         let asked = members
             .iter()
@@ -154,7 +154,7 @@ impl Overview {
     pub(super) async fn gather(&self, memory: &Memory) -> Gathered {
         let mut gathered = self.gathered(memory);
         if !gathered.has_report() && self.0.node.leader().is_some() {
-            let deadline = Instant::now() + ANSWER_AGAIN_WITHIN;
+            let deadline = Instant::now() + SILENT_MEMBER_TIMEOUT;
             let asked = self.0.node.membership().ask_for_report(deadline);
             let report = tokio::time::timeout_at(deadline, asked).await;
             gathered.report = report.ok().and_then(Result::ok);

@@ -1,4 +1,4 @@
-//! Makes reports while somebody watches, and passes them to every watcher.
+//! Builds cluster reports while there are subscribers, and broadcasts them.
 
 use std::{collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
@@ -35,11 +35,11 @@ const PREFIXES: usize = 8;
 /// A report as JSON. The same bytes go to every watcher.
 #[derive(Clone, Default)]
 pub(crate) struct Json {
-    /// Without the names of keys.
+    /// The report without the names of keys.
     pub(crate) public: Bytes,
-    /// Everything, for administrators.
+    /// The full report, for administrators.
     pub(crate) whole: Bytes,
-    /// What the findings were made from.
+    /// The evidence on which the findings are based.
     pub(crate) evidence: Bytes,
     /// The busiest clients, for administrators; `None` in the first report, when the members have only begun to count.
     pub(crate) usage: Option<Arc<Usage>>,
@@ -161,7 +161,7 @@ impl Overview {
             let before = std::mem::replace(&mut leader, self.0.node.led().map(|(_, leader)| leader));
             if before != leader {
                 // The old leader may hang, which must not delay the report of the new one.
-                memory.distrust(before);
+                memory.mark_silent(before);
             }
             tokio::select! {
                 () = self.ask_all(&mut memory, Asker::Watcher) => {}

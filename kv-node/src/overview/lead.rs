@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Timeout for a transfer.
-const TRANSFER_WITHIN: Duration = Duration::from_secs(3);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Overview {
     /// Makes a member the leader. Returns `false` if that failed: it must be a voter that has caught up, and there must be a
@@ -27,7 +27,7 @@ impl Overview {
                 let Some(url) = leader.address() else {
                     return false;
                 };
-                let call = self.0.client.call::<bool>(url, LEAD, &member, TRANSFER_WITHIN);
+                let call = self.0.client.call::<bool>(url, LEAD, &member, TRANSFER_TIMEOUT);
                 call.await.unwrap_or(false)
             }
             Leader::Unknown => false,
@@ -44,7 +44,7 @@ pub(super) async fn transfer(node: &Node, member: u64) -> bool {
     match members.find(|member| member.id == id) {
         Some(found) if found.role == Role::Leader => true,
         Some(found) if found.role == Role::Voter && found.health == MemberHealth::Healthy => {
-            node.transfer_leader(member, Instant::now() + TRANSFER_WITHIN)
+            node.transfer_leader(member, Instant::now() + TRANSFER_TIMEOUT)
                 .await
         }
         _ => false,

@@ -1,4 +1,4 @@
-//! The requests of the last hour, on all members together.
+//! Request rates of the last hour, summed over all members.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::{
 };
 
 /// Timeout for the response of a member.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An item of `GET /v1/cluster/load`.
 #[derive(Serialize)]
@@ -33,8 +33,8 @@ impl Overview {
         let asked = others.iter().map(|(id, (member, _))| async move {
             let url = member.address()?;
             let to = (ids.cluster_id, id);
-            let call = self.0.client.call::<Rates>(url, LOAD, &to, ANSWER_WITHIN);
-            timeout(ANSWER_WITHIN, call).await.ok()?.ok()
+            let call = self.0.client.call::<Rates>(url, LOAD, &to, RESPONSE_TIMEOUT);
+            timeout(RESPONSE_TIMEOUT, call).await.ok()?.ok()
         });
         let answers = join_all(asked).await;
         let own = self.own_load();

@@ -295,8 +295,9 @@ fn member(
     }
 }
 
-/// For how many milliseconds a member has been silent, and whether that is only a minimum. The time is known if the reporting member
-/// has heard from the silent one itself. A leader only counts from its election on, but the timeline also has what earlier leaders noted.
+/// How long a member has been silent in milliseconds, and whether that is only a lower bound. The time is exact if the reporting member has
+/// heard from the silent one itself. A leader only counts from its election, but the timeline also has the outages that earlier leaders
+/// recorded.
 fn silence(known: &Known, seen: Option<&MemberReport>, outage_ms: Option<u64>) -> (u64, bool) {
     let by_leader = seen.map_or(0, |seen| seen.for_ms);
     let unheard = millis(known.age);

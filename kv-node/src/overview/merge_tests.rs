@@ -192,7 +192,7 @@ fn a_silence_of_unknown_length_is_a_minimum() {
     assert_eq!((n3.silent_for_ms, n3.silent_for_at_least), (Some(34_000), true));
     assert_eq!(merged.problems[0].text, "n3 has not responded for at least 34 s");
 
-    // Unless an earlier leader has noted it.
+    // The duration is known if an earlier leader has recorded the outage.
     gathered.members[0].latest.as_mut().unwrap().events = vec![Event {
         kind: "outage".to_owned(),
         member: Some("3".to_owned()),
@@ -309,7 +309,7 @@ fn a_paused_leader_leads_until_a_majority_has_given_it_up() {
     let waits = Some(None);
     assert_eq!(leader([None, follows, waits, follows]).as_deref(), Some("1"));
     assert_eq!(leader([None, waits, waits, follows]), None);
-    // It is unknown what the other voter thinks.
+    // The other voter's view is unknown.
     assert_eq!(leader([None, None, waits, follows]), None);
 }
 
@@ -551,7 +551,7 @@ fn load_is_counted_between_two_responses() {
     let load = merge(&gathered).members[0].load.unwrap();
     assert_eq!((load.writes_per_s, load.reads_per_s), (4.0, 0.0));
     assert_eq!((load.write_p50_us, load.read_p50_us), (Some(5), None));
-    // It has been restarted.
+    // The member has restarted between the two responses.
     gathered.members[0].before.as_mut().unwrap().node.uptime_ms = 12_000;
     assert_eq!(merge(&gathered).members[0].load, None);
 }

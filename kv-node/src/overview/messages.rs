@@ -1,4 +1,4 @@
-//! What members tell each other.
+//! The messages that members exchange for the cluster overview.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +34,7 @@ pub(super) struct StateResponse {
     /// Durations of requests from clients since the node began to measure.
     pub(super) writes: Durations,
     pub(super) reads: Durations,
-    /// Who has sent them lately.
+    /// The clients that have recently sent requests.
     pub(super) usage: Usage,
     /// Empty unless the member leads; `None` before release 0.1.2.
     pub(super) copies: Option<kv_proto::copies::Copies>,

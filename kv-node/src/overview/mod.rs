@@ -1,4 +1,4 @@
-//! The state of the whole cluster, for people: `/v1/cluster`, the console and `quorate top`.
+//! The cluster status and diagnosis for operators: `/v1/cluster`, the console and `quorate top`.
 //!
 //! May import `node` and the layers below it.
 //!

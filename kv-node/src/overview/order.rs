@@ -1,4 +1,4 @@
-//! Corrects the estimated times of a write with what is certain: no step happened before its causes. No I/O and no clock.
+//! Adjusts the estimated times in a write's trace so that no step precedes its causes. No I/O and no clock.
 
 use kv_proto::cluster::TraceStep;
 

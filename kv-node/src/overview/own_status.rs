@@ -1,4 +1,4 @@
-//! What this node says about itself.
+//! Builds this node's response to a request for its state.
 
 use std::collections::BTreeMap;
 
@@ -67,7 +67,7 @@ impl Overview {
             let why = check.failure?;
             Some(format!("{}: {why}", check.name))
         });
-        // Not a check of readiness, because the node still serves all other values.
+        // Damage does not fail readiness, because the node still serves all other values.
         let damage = node
             .store()
             .damage()

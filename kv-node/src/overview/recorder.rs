@@ -1,4 +1,4 @@
-//! Notes in the timeline what changes in the cluster, by comparing its state at intervals, and how old revisions are.
+//! Records cluster events in the timeline by comparing the cluster's state at intervals. Also samples the ages of revisions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -86,7 +86,7 @@ pub(crate) async fn record(node: Node, name: String) {
             after.responds.is_some() || led_since.is_some_and(|since| since.elapsed() >= CATCHING_UP);
         for (kind, text) in changes(&name, &before, &after) {
             if let Some(audit) = node.audit().filter(|_| is_current && kind == Kind::Member) {
-                // Also those that no client has asked for, such as a node that joins or is replaced.
+                // Audit all membership changes, including those that no client requested, such as a join or a replacement.
                 let line = Line {
                     action: "membership",
                     detail: Some(text.clone()),
@@ -131,7 +131,7 @@ fn progress(node: &Node) -> (Option<u64>, Option<u64>) {
 }
 
 fn observe(node: &Node) -> Observation {
-    // These read the metrics, too. So they must run before, or a writer that arrives in between would wait forever.
+    // These calls borrow the metrics too. They must precede the borrow below, or a writer that arrives in between would cause a deadlock.
     let responds = (node.inner.leadership.current() == Leader::Here).then(|| node.membership().responds());
     let leader = node.leader();
     let raised = node.alarms();
@@ -219,7 +219,7 @@ fn outages(before: &Observation, after: &Observation) -> impl Iterator<Item = (K
             (false, false) if has_responded => {
                 Some((Kind::Outage(*id), format!("{name} stopped responding")))
             }
-            // It may be why this leader was elected, which is already in the timeline.
+            // The outage may have caused this leader's election, which is already in the timeline.
             (false, false) => Some((Kind::Outage(*id), format!("{name} does not respond"))),
             (true, true) => Some((Kind::Recovery(*id), format!("{name} responds again"))),
             _ => None,

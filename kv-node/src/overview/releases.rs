@@ -1,4 +1,4 @@
-//! What a report says about the releases of the members.
+//! Determines the release that a report shows for each member.
 
 use super::messages::StateResponse;
 

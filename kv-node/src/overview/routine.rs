@@ -1,6 +1,6 @@
-//! Keeps the log and the metrics up to date with the findings, also while nobody watches.
+//! Runs the diagnosis periodically, to keep the log and the metrics current while no client watches.
 //!
-//! Asking all members is what costs time. So a node only does that once a minute, unless its own state shows that something is wrong.
+//! Polling all members is the expensive part, so a node does it only once a minute, unless its own state shows a fault.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

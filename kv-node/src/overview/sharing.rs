@@ -12,7 +12,7 @@ use super::{EVENTS, Overview, messages::SharedEvents};
 use crate::consensus::raft::roles::Roles;
 
 /// Timeout for the response of a member.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Overview {
     /// Exchanges such events with the other members when this node has started, and whenever it has noted one.
@@ -26,7 +26,7 @@ impl Overview {
         }
     }
 
-    /// Sends all of them, so that a member that does not respond now gets them the next time.
+    /// Sends all shared events, so that a member that does not respond now gets them the next time.
     async fn exchange_events(&self) {
         let ids = self.0.node.identity();
         let timeline = self.0.node.instruments().timeline();
@@ -40,7 +40,7 @@ impl Overview {
         let asked = urls.map(|url| {
             self.0
                 .client
-                .call::<Vec<Event>>(url, EVENTS, &known, ANSWER_WITHIN)
+                .call::<Vec<Event>>(url, EVENTS, &known, RESPONSE_TIMEOUT)
         });
         for events in join_all(asked).await.into_iter().flatten() {
             timeline.add(events);

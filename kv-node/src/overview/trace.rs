@@ -22,7 +22,7 @@ const SETTLED_AFTER: Duration = Duration::from_millis(250);
 /// Number of times each member is asked.
 const TRIES: usize = 3;
 /// Timeout for all responses of a member.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The moments of a write that the API has measured.
 #[derive(Debug, Clone, Copy)]
@@ -102,10 +102,10 @@ impl Overview {
             return Vec::new();
         };
         let mut best: Option<(Duration, Vec<_>)> = None;
-        let give_up = Instant::now() + ANSWER_WITHIN;
+        let give_up = Instant::now() + RESPONSE_TIMEOUT;
         for _ in 0..TRIES {
             let asked = Instant::now();
-            let call = self.0.client.call::<Ago>(url, STAGES, &index, ANSWER_WITHIN);
+            let call = self.0.client.call::<Ago>(url, STAGES, &index, RESPONSE_TIMEOUT);
             let Ok(Ok(ago)) = tokio::time::timeout_at(give_up, call).await else {
                 break;
             };

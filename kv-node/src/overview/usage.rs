@@ -1,4 +1,4 @@
-//! Who loads the store, and what fills it.
+//! Finds the busiest clients and the largest key prefixes.
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
@@ -15,9 +15,10 @@ const PARTS: usize = 2;
 const PREFIX_BYTES_MAX: usize = 80;
 /// Keys visited at a time, while the state is locked (about 0.1 ms).
 const KEYS_PER_SLICE: usize = 2048;
-/// Sizes are kept for this long, …
+/// Minimum time for which prefix sizes are cached.
 const KEPT_FOR_MIN: Duration = Duration::from_secs(2);
-/// … or this many times as long as it took to find them. So an open page costs a large store little.
+/// Prefix sizes are cached for this many times as long as it took to compute them, so that an open console puts little load on a large
+/// store.
 const KEPT_FOR_FACTOR: u32 = 50;
 
 /// Adds up what the members have counted.
@@ -143,7 +144,8 @@ mod tests {
     proptest! {
         #[test]
         fn the_largest_prefixes_are_found_and_exact(keys in prop::collection::btree_map("[ab/]{1,6}", 1..1000_u64, 0..60)) {
-            let (mut sums, mut all) = (Sums::default(), BTreeMap::<&str, (u64, u64)>::new());
+            let mut sums = Sums::default();
+            let mut all = BTreeMap::<&str, (u64, u64)>::new();
             for (key, bytes) in &keys {
                 sums.add(key.as_bytes(), *bytes);
                 let ends = key.match_indices('/').filter(|(at, _)| *at > 0).take(PARTS);

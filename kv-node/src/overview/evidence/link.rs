@@ -1,4 +1,4 @@
-//! What a member reports about its link to another one.
+//! A member's report about its link to another member.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,4 @@
-//! Probes the links to all other members. Followers have no other use for those between them, until the leader is gone.
+//! Probes the links to all other members. Links between followers carry no other traffic until the leader fails.
 
 use std::{collections::BTreeMap, sync::Arc};
 

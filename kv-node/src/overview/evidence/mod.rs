@@ -1,4 +1,4 @@
-//! What a member sees of its links, disks and machine. It draws no conclusions about others: `problems` does that from the evidence of all.
+//! A member's observations of its links, disks and machine. It draws no conclusions about others: `problems` does that from the evidence of all.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -22,7 +22,7 @@ pub(super) use link::Link;
 pub(super) use links::Links;
 pub(super) use trend::{BUCKET, Growth, Rates, Sample, Trend};
 
-/// It has no keys, values or secrets, because people attach it to bug reports.
+/// One member's observations. They contain no keys, values or secrets, because users attach them to bug reports.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Evidence {
@@ -35,7 +35,7 @@ pub(super) struct Evidence {
     /// `None` before release 0.1.4.
     pub(super) storage_faults: Option<StorageFaults>,
     pub(super) free_inodes: Option<u64>,
-    /// Those of clients that are open, and those that it has rejected in the last seconds because there were too many.
+    /// Open client connections. `rejected_connections` counts those refused at the limit in the last few seconds.
     pub(super) connections: usize,
     pub(super) rejected_connections: u64,
     pub(super) memory_limit_bytes: Option<u64>,
@@ -51,7 +51,7 @@ pub(super) struct Evidence {
     pub(super) uncompacted_revisions: u64,
     /// `None` before release 0.1.4.
     pub(super) log: Option<LogReport>,
-    /// The ID of the member because of which it withholds its vote.
+    /// The ID of the member for which this one withholds its vote.
     pub(super) awaited: Option<String>,
 }
 

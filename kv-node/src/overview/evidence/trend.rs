@@ -8,13 +8,13 @@ use tokio::time::Instant;
 use crate::{overview::units::millis, runtime::resources::Resources};
 
 const KEPT: Duration = Duration::from_secs(60 * 60);
-/// The time that a value of the charts stands for.
+/// The period that one data point in the charts covers.
 pub(in crate::overview) const BUCKET: Duration = Duration::from_secs(30);
-/// Growth counts only if it has gone on in this last part of the time.
-const LATELY: Duration = Duration::from_secs(60);
+/// Growth counts only if it has continued during this most recent period.
+const RECENT_GROWTH_WINDOW: Duration = Duration::from_secs(60);
 /// Throttling is measured over at least this time.
 const THROTTLING_WINDOW: Duration = Duration::from_secs(4);
-/// The same for rejected connections.
+/// Rejected connections are counted over at least this time.
 const REJECTION_WINDOW: Duration = Duration::from_secs(8);
 
 #[derive(Debug, Clone, Copy)]
@@ -23,7 +23,7 @@ pub(in crate::overview) struct Sample {
     /// The requests of clients so far.
     pub writes: u64,
     pub reads: u64,
-    /// What the quota counts.
+    /// Bytes that count towards the quota.
     pub used_bytes: u64,
     pub free_bytes: Option<u64>,
     pub compacted: i64,
@@ -35,9 +35,9 @@ pub(in crate::overview) struct Sample {
 #[serde(default)]
 pub(in crate::overview) struct Growth {
     pub observed_ms: u64,
-    /// Of what the quota counts.
+    /// Growth of the bytes that count towards the quota.
     pub store_bytes_per_s: f64,
-    /// Of whatever fills the disk.
+    /// Growth of disk usage, from any program.
     pub disk_bytes_per_s: f64,
 }
 
@@ -61,7 +61,7 @@ impl Trend {
     }
 
     pub(in crate::overview) fn growth(&self, now: &Sample) -> Growth {
-        let (Some(oldest), Some(recent)) = (self.0.front(), self.before(now, LATELY)) else {
+        let (Some(oldest), Some(recent)) = (self.0.front(), self.before(now, RECENT_GROWTH_WINDOW)) else {
             return Growth::default();
         };
         let per_s = |bytes: fn(&Sample) -> Option<f64>| {

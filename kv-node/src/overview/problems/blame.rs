@@ -7,9 +7,9 @@ use super::case::{Case, Edge};
 
 /// The members that are to blame for faulty links.
 pub(super) struct Blame<'a> {
-    /// A majority cannot connect to them.
+    /// Members to which a majority cannot connect.
     pub unreached: BTreeSet<&'a str>,
-    /// They cannot connect to a majority.
+    /// Members that cannot connect to a majority.
     pub unreaching: BTreeSet<&'a str>,
 }
 

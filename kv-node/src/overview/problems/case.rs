@@ -1,4 +1,4 @@
-//! Everything that a diagnosis is made from.
+//! The input of a diagnosis: the cluster's state and the members' evidence.
 
 use std::collections::BTreeMap;
 
@@ -12,17 +12,17 @@ use crate::{
 };
 
 pub(in crate::overview) struct Case<'a> {
-    /// Without problems and summary.
+    /// The cluster report, still without its problems and summary.
     pub cluster: &'a Cluster,
     /// The members as the leader sees them.
     pub seen: &'a [MemberReport],
-    /// That of the members which have just responded, by their IDs.
+    /// The evidence of the members that have just responded, by member ID.
     pub evidence: BTreeMap<&'a str, &'a Evidence>,
 }
 
-/// A member that has just responded, and what it has said.
+/// A member that has just responded, with its state and evidence.
 #[derive(Clone, Copy)]
-pub(super) struct Witness<'a> {
+pub(super) struct Reporter<'a> {
     pub id: &'a str,
     pub name: &'a str,
     pub node: &'a Node,
@@ -54,7 +54,7 @@ impl<'a> Case<'a> {
         name.filter(|name| !name.is_empty()).unwrap_or(id)
     }
 
-    /// `n1, n2 and n3`
+    /// Lists members by name, as in `n1, n2 and n3`.
     pub(super) fn names<'b>(&self, ids: impl IntoIterator<Item = &'b str>) -> String {
         let mut names: Vec<&str> = ids.into_iter().map(|id| self.name(id)).collect();
         names.sort_unstable();
@@ -77,10 +77,10 @@ impl<'a> Case<'a> {
         ids.into_iter().filter(|id| self.votes(id)).count() > self.cluster.voters / 2
     }
 
-    /// In the order of their names.
-    pub(super) fn witnesses(&self) -> impl Iterator<Item = Witness<'a>> + Clone {
+    /// The members that have just responded with evidence, ordered by name.
+    pub(super) fn reporters(&self) -> impl Iterator<Item = Reporter<'a>> + Clone {
         self.cluster.members.iter().filter_map(|member| {
-            Some(Witness {
+            Some(Reporter {
                 id: &member.id,
                 name: &member.name,
                 node: member.node.as_ref()?,
@@ -89,15 +89,15 @@ impl<'a> Case<'a> {
         })
     }
 
-    /// The links of all witnesses.
+    /// The links of all reporters.
     pub(super) fn edges(&self) -> Vec<Edge<'a>> {
         let is_new = |id: &str| {
-            self.witnesses()
+            self.reporters()
                 .any(|it| it.id == id && it.node.uptime_ms < limits::RESTARTED_MS)
         };
-        let edges = self.witnesses().flat_map(|witness| {
-            witness.evidence.links.iter().map(move |link| Edge {
-                from: witness.id,
+        let edges = self.reporters().flat_map(|reporter| {
+            reporter.evidence.links.iter().map(move |link| Edge {
+                from: reporter.id,
                 to: &link.to,
                 link,
             })

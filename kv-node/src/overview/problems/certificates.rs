@@ -6,7 +6,7 @@ use kv_process::words::list;
 use kv_proto::cluster::duration;
 
 use super::{
-    case::{Case, Witness},
+    case::{Case, Reporter},
     finding::{Code, Finding},
 };
 use crate::overview::evidence::Certificate;
@@ -26,9 +26,9 @@ enum State {
 }
 
 /// A certificate that needs attention, and the seconds between now and the date in question.
-type Due<'a> = (Witness<'a>, &'a Certificate, u64);
+type Due<'a> = (Reporter<'a>, &'a Certificate, u64);
 
-/// By the clock of the member that uses it.
+/// Why a certificate needs attention at `now_s`, which is the time on the member that uses it.
 fn state(certificate: &Certificate, now_s: i64) -> Option<(State, u64)> {
     let Certificate {
         not_before,
@@ -45,19 +45,19 @@ fn state(certificate: &Certificate, now_s: i64) -> Option<(State, u64)> {
 
 pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
     let mut groups: BTreeMap<State, Vec<Due<'_>>> = BTreeMap::new();
-    for witness in case.witnesses() {
-        let now_s = (witness.evidence.unix_ms / 1000).cast_signed();
-        for certificate in &witness.evidence.certificates {
+    for reporter in case.reporters() {
+        let now_s = (reporter.evidence.unix_ms / 1000).cast_signed();
+        for certificate in &reporter.evidence.certificates {
             if let Some((state, seconds)) = state(certificate, now_s) {
                 groups
                     .entry(state)
                     .or_default()
-                    .push((witness, certificate, seconds));
+                    .push((reporter, certificate, seconds));
             }
         }
     }
     let dates = groups.iter().map(|(state, due)| of_dates(case, *state, due));
-    dates.chain(case.witnesses().filter_map(of_failure)).collect()
+    dates.chain(case.reporters().filter_map(of_failure)).collect()
 }
 
 fn of_dates(case: &Case<'_>, state: State, due: &[Due<'_>]) -> Finding {
@@ -69,13 +69,13 @@ fn of_dates(case: &Case<'_>, state: State, due: &[Due<'_>]) -> Finding {
             State::Expiring => format!("expires in {time}"),
         }
     };
-    let ids: BTreeSet<&str> = due.iter().map(|(witness, ..)| witness.id).collect();
+    let ids: BTreeSet<&str> = due.iter().map(|(reporter, ..)| reporter.id).collect();
     let nearest_s = due.iter().map(|(.., seconds)| *seconds).min().unwrap_or(0);
     let text = format!("A certificate of {} {}", case.names(ids.clone()), when(nearest_s));
     let mut flags: BTreeMap<_, Vec<&str>> = BTreeMap::new();
-    for (witness, certificate, seconds) in due {
+    for (reporter, certificate, seconds) in due {
         flags
-            .entry((witness.name, when(*seconds)))
+            .entry((reporter.name, when(*seconds)))
             .or_default()
             .push(&certificate.flag);
     }
@@ -97,9 +97,9 @@ fn of_dates(case: &Case<'_>, state: State, due: &[Due<'_>]) -> Finding {
 }
 
 fn of_failure(
-    Witness {
+    Reporter {
         id, name, evidence, ..
-    }: Witness<'_>,
+    }: Reporter<'_>,
 ) -> Option<Finding> {
     let why = evidence.certificate_failure.as_ref()?;
     let finding = Finding::warning(

@@ -134,7 +134,7 @@ impl Finding {
         }
     }
 
-    /// One that makes requests fail.
+    /// A finding about a fault that makes requests fail.
     pub(super) fn error(code: Code, text: impl Into<String>, fix: impl Into<String>) -> Finding {
         Finding::warning(code, text, fix).error_if(true)
     }

@@ -3,7 +3,7 @@
 use kv_process::{shell, words::count};
 
 use super::{
-    case::{Case, Witness},
+    case::{Case, Reporter},
     finding::{Code, Finding},
 };
 use crate::{consensus::health::limits, format::types::LogSummary};
@@ -12,13 +12,13 @@ const PROCEDURE: &str = "See \"Restoring machines from disk snapshots\" in the m
 
 /// The members with one history, or all that conflict with one member.
 struct Side<'a> {
-    members: Vec<Witness<'a>>,
+    members: Vec<Reporter<'a>>,
     /// The member with the highest revision, and among those with the latest entry.
-    newest: Witness<'a>,
+    newest: Reporter<'a>,
 }
 
 impl<'a> Side<'a> {
-    fn of(members: impl Iterator<Item = Witness<'a>>) -> Option<Side<'a>> {
+    fn of(members: impl Iterator<Item = Reporter<'a>>) -> Option<Side<'a>> {
         let members: Vec<_> = members.collect();
         let newest = *members
             .iter()
@@ -26,14 +26,14 @@ impl<'a> Side<'a> {
         Some(Side { members, newest })
     }
 
-    fn against(case: &Case<'a>, other: Witness<'a>) -> Option<Side<'a>> {
-        Side::of(case.witnesses().filter(|it| conflict(*it, other)))
+    fn against(case: &Case<'a>, other: Reporter<'a>) -> Option<Side<'a>> {
+        Side::of(case.reporters().filter(|it| conflict(*it, other)))
     }
 
     /// Divides the members by history. After several restores, those that conflict with one member can also conflict with each other.
     fn by_history(&self) -> Vec<Side<'a>> {
         let members = || self.members.iter().copied();
-        let is_apart = |it: &Witness<'a>| conflict(*it, self.newest);
+        let is_apart = |it: &Reporter<'a>| conflict(*it, self.newest);
         let first = Side::of(members().filter(|it| !is_apart(it)));
         let rest = Side::of(members().filter(is_apart)).map(|rest| rest.by_history());
         first.into_iter().chain(rest.unwrap_or_default()).collect()
@@ -43,8 +43,8 @@ impl<'a> Side<'a> {
         self.members.iter().map(|it| it.id)
     }
 
-    /// Whether it has, with `allies`, a quorum of the cluster's voters and of those that its newest member knows. An older copy may count
-    /// members that were removed since.
+    /// Whether this side and `allies` form a quorum, both of the cluster's voters and of the voters that its newest member knows. An older
+    /// disk image may list members that were removed since.
     fn has_quorum(&self, case: &Case<'_>, allies: &[&'a str]) -> bool {
         let ids = || self.ids().chain(allies.iter().copied());
         let voters = self.newest.evidence.log.iter().flat_map(|report| &report.voters);
@@ -69,11 +69,11 @@ impl<'a> Side<'a> {
     }
 }
 
-fn log_of(witness: Witness<'_>) -> Option<&LogSummary> {
-    witness.evidence.log.as_ref()?.log.as_ref()
+fn log_of(reporter: Reporter<'_>) -> Option<&LogSummary> {
+    reporter.evidence.log.as_ref()?.log.as_ref()
 }
 
-fn conflict(one: Witness<'_>, other: Witness<'_>) -> bool {
+fn conflict(one: Reporter<'_>, other: Reporter<'_>) -> bool {
     let logs = log_of(one).zip(log_of(other));
     logs.is_some_and(|(one, other)| one.conflicts_with(other))
 }
@@ -85,7 +85,7 @@ pub(super) fn find(case: &Case<'_>) -> Option<Finding> {
 
 fn forked(case: &Case<'_>) -> Option<Finding> {
     // The side that serves comes first, or else the largest one.
-    let rank = |it: &Witness<'_>| {
+    let rank = |it: &Reporter<'_>| {
         let leads = it
             .evidence
             .log
@@ -95,14 +95,14 @@ fn forked(case: &Case<'_>) -> Option<Finding> {
         Some((!leads, against))
     };
     let first = case
-        .witnesses()
+        .reporters()
         .filter(|it| rank(it).is_some())
         .min_by_key(rank)?;
     let apart = Side::against(case, first)?;
     let others = apart.by_history();
     // A member whose log ends before one of several forks agrees with both of its sides, so it belongs to neither.
-    let is_main = |it: &Witness<'_>| others.iter().all(|side| conflict(*it, side.newest));
-    let main = Side::of(case.witnesses().filter(is_main))?;
+    let is_main = |it: &Reporter<'_>| others.iter().all(|side| conflict(*it, side.newest));
+    let main = Side::of(case.reporters().filter(is_main))?;
     let fork_of = |side: &Side<'_>| log_of(main.newest)?.last_common_revision(log_of(side.newest)?);
     let common = others.iter().map(fork_of).min()?;
     let after = common.map_or("at an unknown revision".to_owned(), |at| {
@@ -117,10 +117,12 @@ fn forked(case: &Case<'_>) -> Option<Finding> {
     );
     let has_majority = main.has_quorum(case, &[]);
     let choice = |side: &Side<'_>| {
-        let steps = match has_majority {
-            true if side.newest.id == main.newest.id => replacement(case, &apart),
-            true => recovery(case, side),
-            false => election(case, side),
+        let steps = if !has_majority {
+            election(case, side)
+        } else if side.newest.id == main.newest.id {
+            replacement(case, &apart)
+        } else {
+            recovery(case, side)
         };
         format!("To keep the data of {}: {steps}.", case.names(side.ids()))
     };
@@ -138,11 +140,12 @@ fn forked(case: &Case<'_>) -> Option<Finding> {
     })
 }
 
-/// The reporting member has given way to nodes that are not among its members, such as those that joined a founder before it lost its disk.
+/// Reports that this member was outvoted by nodes outside its membership, such as those that joined a founder before the founder lost its
+/// disk.
 fn outvoted(case: &Case<'_>) -> Option<Finding> {
-    let own = case.witnesses().find(|it| it.id == case.cluster.reported_by)?;
-    // Otherwise a member that has not responded yet may show the fork in full.
-    let have_all_responded = case.witnesses().count() == case.cluster.members.len();
+    let own = case.reporters().find(|it| it.id == case.cluster.reported_by)?;
+    // Wait for all members, because one that has not responded yet may reveal the whole fork.
+    let have_all_responded = case.reporters().count() == case.cluster.members.len();
     own.evidence
         .log
         .as_ref()
@@ -159,7 +162,7 @@ fn outvoted(case: &Case<'_>) -> Option<Finding> {
 
 /// How to replace the members of one side while the other side has a quorum.
 fn replacement(case: &Case<'_>, side: &Side<'_>) -> String {
-    let steps = |it: &Witness<'_>| {
+    let steps = |it: &Reporter<'_>| {
         let urls = case.member(it.id).map(|member| member.peer_urls.join(","));
         format!(
             "stop {name}, move its data directory aside, run `quorate member remove {}` and `quorate member add {} --peer-urls {}`, \
@@ -179,8 +182,8 @@ fn election(case: &Case<'_>, kept: &Side<'_>) -> String {
     let Some(other) = Side::against(case, kept.newest) else {
         return recovery(case, kept);
     };
-    let has_no_side = |it: &Witness<'_>| !kept.ids().chain(other.ids()).any(|id| id == it.id);
-    let with_log = case.witnesses().filter(|it| log_of(*it).is_some());
+    let has_no_side = |it: &Reporter<'_>| !kept.ids().chain(other.ids()).any(|id| id == it.id);
+    let with_log = case.reporters().filter(|it| log_of(*it).is_some());
     let undecided: Vec<&str> = with_log.filter(has_no_side).map(|it| it.id).collect();
     if !kept.has_quorum(case, &undecided) {
         return recovery(case, kept);
@@ -228,19 +231,19 @@ fn withheld(case: &Case<'_>) -> Option<Finding> {
         return None;
     }
     let settled = case
-        .witnesses()
+        .reporters()
         .filter(|it| it.node.uptime_ms >= limits::STARTUP_MS);
     let waiting = settled.filter(|it| it.evidence.awaited.is_some());
     // A member may wait for one that waits in turn. Only the last in that chain prevents the election.
     let waits = |id: &str| {
-        case.witnesses()
+        case.reporters()
             .any(|it| it.id == id && it.evidence.awaited.is_some())
     };
     let mut named = waiting.clone().filter_map(|it| it.evidence.awaited.as_deref());
     let awaited = named.find(|id| !waits(id))?;
     let waiting = case.names(waiting.map(|it| it.id));
     let name = case.name(awaited);
-    if case.votes(awaited) && !case.is_majority(case.witnesses().map(|it| it.id)) {
+    if case.votes(awaited) && !case.is_majority(case.reporters().map(|it| it.id)) {
         // The awaited member would be elected if a quorum were running.
         return None;
     }

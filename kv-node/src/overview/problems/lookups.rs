@@ -1,4 +1,4 @@
-//! Findings about the names of members.
+//! Findings about DNS lookups of the members' host names.
 
 use std::{collections::BTreeSet, net::IpAddr};
 

@@ -6,29 +6,29 @@ use kv_proto::cluster::duration;
 
 use super::{
     blame::Blame,
-    case::{Case, Edge, Witness},
+    case::{Case, Edge, Reporter},
     finding::{Code, Finding},
 };
 use crate::{consensus::health::limits, data_dir::quota::FREE_BYTES_MIN, overview::units::size};
 
 pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
-    let of_one = |witness: Witness<'_>| {
+    let of_one = |reporter: Reporter<'_>| {
         let findings = [
-            of_inodes(witness),
-            of_disks(case, witness),
-            of_memory(witness),
-            of_cpu(witness),
-            of_connections(witness),
+            of_inodes(reporter),
+            of_disks(case, reporter),
+            of_memory(reporter),
+            of_cpu(reporter),
+            of_connections(reporter),
         ];
         let findings = findings.into_iter().flatten();
         findings
-            .map(|finding| finding.culprits([witness.id]))
+            .map(|finding| finding.culprits([reporter.id]))
             .collect::<Vec<_>>()
     };
-    case.witnesses().flat_map(of_one).chain(of_clocks(case)).collect()
+    case.reporters().flat_map(of_one).chain(of_clocks(case)).collect()
 }
 
-fn of_inodes(Witness { name, evidence, .. }: Witness<'_>) -> Option<Finding> {
+fn of_inodes(Reporter { name, evidence, .. }: Reporter<'_>) -> Option<Finding> {
     let free = evidence
         .free_inodes
         .filter(|free| *free < limits::FREE_INODES_MIN)?;
@@ -41,7 +41,7 @@ fn of_inodes(Witness { name, evidence, .. }: Witness<'_>) -> Option<Finding> {
     ))
 }
 
-fn of_connections(Witness { name, evidence, .. }: Witness<'_>) -> Option<Finding> {
+fn of_connections(Reporter { name, evidence, .. }: Reporter<'_>) -> Option<Finding> {
     (evidence.rejected_connections > 0).then(|| {
         Finding::warning(
             Code::ConnectionsRejected,
@@ -53,12 +53,12 @@ fn of_connections(Witness { name, evidence, .. }: Witness<'_>) -> Option<Finding
 
 fn of_disks(
     case: &Case<'_>,
-    Witness {
+    Reporter {
         id,
         name,
         node,
         evidence,
-    }: Witness<'_>,
+    }: Reporter<'_>,
 ) -> Option<Finding> {
     let disks = [("log", evidence.log_disk), ("store", evidence.store_disk)];
     let stalled = disks
@@ -90,9 +90,9 @@ fn of_disks(
 }
 
 fn of_memory(
-    Witness {
+    Reporter {
         name, node, evidence, ..
-    }: Witness<'_>,
+    }: Reporter<'_>,
 ) -> Option<Finding> {
     let (used, limit) = node.memory_bytes.zip(evidence.memory_limit_bytes)?;
     (used >= limit / 100 * limits::MEMORY_PERCENT_MAX).then(|| {
@@ -104,7 +104,7 @@ fn of_memory(
     })
 }
 
-fn of_cpu(Witness { name, evidence, .. }: Witness<'_>) -> Option<Finding> {
+fn of_cpu(Reporter { name, evidence, .. }: Reporter<'_>) -> Option<Finding> {
     let percent = evidence.throttled_percent;
     (percent >= limits::THROTTLED_PERCENT_MAX).then(|| {
         Finding::warning(

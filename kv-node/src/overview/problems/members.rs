@@ -13,7 +13,7 @@ use crate::{
 
 /// The name under which a member reports a damaged store among its failing checks.
 pub(in crate::overview) const DAMAGE_CHECK: &str = "damage";
-/// The same for an error of its store or log from which it has recovered.
+/// The check name under which a member reports a store or log error from which it has recovered.
 pub(in crate::overview) const DISK_CHECK: &str = "disk";
 
 pub(super) fn no_leader(case: &Case<'_>, known: &[Finding]) -> Option<Finding> {

@@ -8,15 +8,15 @@
 //! | --- | --- |
 //! | `case`, `finding` | the input and the output |
 //! | `blame` | which member is to blame for a faulty link |
-//! | `network`, `lookups`, `machines`, `space`, `certificates`, `settings`, `copies` | findings from the evidence |
+//! | `network`, `lookups`, `machines`, `space`, `certificates`, `settings`, `archive_status` | findings from the evidence |
 //! | `forks` | findings from the summaries of the logs |
 //! | `members` | findings from the leader's report, the checks of readiness and the alarms |
 //! | `tolerance`, `summary` | what the cluster can lose |
 
+mod archive_status;
 mod blame;
 mod case;
 mod certificates;
-mod copies;
 mod finding;
 mod forks;
 mod lookups;
@@ -52,7 +52,7 @@ pub(super) fn find(case: &Case<'_>, copies: &Copies, held_back: &BTreeMap<&str, 
     findings.extend(members::unexplained(case, &findings));
     findings.extend(certificates::find(case));
     findings.extend(settings::find(case, held_back));
-    findings.extend(copies::find(case, copies));
+    findings.extend(archive_status::find(case, copies));
     // Stable, so causes stay before their effects.
     findings.sort_by_key(|finding| finding.problem.severity != "error");
     findings

@@ -40,7 +40,7 @@ pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
             continue;
         }
         let is_told = is_answer(&edge) && !healthy.iter().any(|other| other.to == edge.to);
-        // Losses come by chance, so another link may only seem healthy.
+        // Packet loss is random, so another link may only appear healthy so far.
         let is_early = edge.link.fault() == Some(Fault::Lossy)
             && edge.link.changed_ms_ago < Some(limits::LINK_PENDING_MS);
         let culprit = is_told
@@ -58,7 +58,7 @@ pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
     findings
 }
 
-/// Whether the machine at the address has answered, so that the way to it is not in doubt.
+/// Whether the machine at the address has answered, which proves that the network path works.
 fn is_answer(edge: &Edge<'_>) -> bool {
     let answers = [
         Fault::Refused,
@@ -98,7 +98,7 @@ fn runs(case: &Case<'_>, edge: &Edge<'_>) -> bool {
             .unwrap_or(0)
             .saturating_sub(limits::REPORT_SKEW_MS),
     );
-    let links = case.witnesses().flat_map(|witness| &witness.evidence.links);
+    let links = case.reporters().flat_map(|reporter| &reporter.evidence.links);
     let mut calls = links
         .filter(|link| link.to == edge.to)
         .filter_map(|link| link.called_ms_ago);
@@ -241,7 +241,7 @@ impl Group<'_, '_> {
         Some((text, fix.to_owned()))
     }
 
-    /// The same for a fault of the way between members.
+    /// The text and the remedy for a fault in the network between members.
     fn of_links(&self, code: Code) -> (String, String) {
         let links = self.links();
         let (text, fix) = match code {

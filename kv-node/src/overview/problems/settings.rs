@@ -12,11 +12,11 @@ use super::{
 /// `held_back` has the names of the members for each value of `--compatible-with`.
 pub(super) fn find(case: &Case<'_>, held_back: &BTreeMap<&str, Vec<&str>>) -> Vec<Finding> {
     let flags: BTreeSet<&String> = case
-        .witnesses()
+        .reporters()
         .flat_map(|it| it.evidence.settings.keys())
         .collect();
     let differing = flags.into_iter().filter_map(|flag| of_flag(case, flag));
-    // So that the flag is not forgotten.
+    // Remind the operator, so that the flag is not forgotten.
     let held_back = held_back.iter().map(|(release, ids)| {
         let names = case.names(ids.iter().copied());
         Finding::warning(
@@ -30,9 +30,9 @@ pub(super) fn find(case: &Case<'_>, held_back: &BTreeMap<&str, Vec<&str>>) -> Ve
 
 fn of_flag(case: &Case<'_>, flag: &str) -> Option<Finding> {
     let mut values: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for witness in case.witnesses() {
-        if let Some(value) = witness.evidence.settings.get(flag) {
-            values.entry(value).or_default().push(witness.id);
+    for reporter in case.reporters() {
+        if let Some(value) = reporter.evidence.settings.get(flag) {
+            values.entry(value).or_default().push(reporter.id);
         }
     }
     if values.len() < 2 {

@@ -1,14 +1,14 @@
-//! Findings about the quota and the space on disks: when they are used up, and before.
+//! Findings about a quota or a disk that is full, or is forecast to fill up.
 
 use kv_proto::cluster::{Node, duration};
 
 use super::{
-    case::{Case, Witness},
+    case::{Case, Reporter},
     finding::{Code, Finding},
 };
 use crate::{consensus::health::limits, data_dir::quota::FREE_BYTES_MIN, overview::units::size};
 
-/// With less free space, the time until it is gone does not matter.
+/// Below this much free space, a disk is reported regardless of the forecast.
 const FREE_BYTES_LOW: u64 = 2 * FREE_BYTES_MIN;
 /// A forecast reaches this many times as far as the growth was observed.
 const FORECAST_FACTOR: u64 = 12;
@@ -19,12 +19,12 @@ pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
     if !findings.iter().any(|finding| finding.code == Code::QuotaFull) {
         findings.extend(of_quota(case));
     }
-    for witness in case.witnesses() {
+    for reporter in case.reporters() {
         if !findings
             .iter()
-            .any(|it| it.code == Code::DiskFull && it.involves(witness.id))
+            .any(|it| it.code == Code::DiskFull && it.involves(reporter.id))
         {
-            findings.extend(of_disk(witness));
+            findings.extend(of_disk(reporter));
         }
     }
     findings.extend(of_history(case));
@@ -45,10 +45,10 @@ fn of_alarm(case: &Case<'_>, id: &str) -> Finding {
         ),
         "The alarm ends automatically once there is space. Delete keys, raise --quota-backend-bytes, or discard old revisions:",
     );
-    let has_room = |other: Witness<'_>| {
+    let has_room = |other: Reporter<'_>| {
         node.is_some_and(|node| other.node.quota_bytes > node.quota_bytes.max(node.db_used_bytes))
     };
-    if case.witnesses().any(has_room) {
+    if case.reporters().any(has_room) {
         finding.problem.fix = format!(
             "Other members have a larger quota: restart {name} with their --quota-backend-bytes. The alarm then ends automatically."
         )
@@ -87,8 +87,8 @@ fn own_share(node: &Node) -> String {
 }
 
 /// `, and will be in about 3 h`, if that is soon enough to say.
-fn forecast(witness: Witness<'_>, left_bytes: u64, bytes_per_s: f64) -> Option<String> {
-    let horizon_ms = witness
+fn forecast(reporter: Reporter<'_>, left_bytes: u64, bytes_per_s: f64) -> Option<String> {
+    let horizon_ms = reporter
         .evidence
         .growth
         .observed_ms
@@ -102,15 +102,15 @@ fn forecast(witness: Witness<'_>, left_bytes: u64, bytes_per_s: f64) -> Option<S
     })
 }
 
-/// One finding, because all members have the same data.
+/// The quota yields at most one finding, because all members have the same data.
 fn of_quota(case: &Case<'_>) -> Option<Finding> {
-    let percent = |it: &Witness<'_>| {
+    let percent = |it: &Reporter<'_>| {
         it.node
             .db_used_bytes
             .saturating_mul(100)
             .checked_div(it.node.quota_bytes)
     };
-    let fullest = case.witnesses().max_by_key(percent)?;
+    let fullest = case.reporters().max_by_key(percent)?;
     let node = fullest.node;
     let percent = percent(&fullest)?;
     let left_bytes = node.quota_bytes.saturating_sub(node.db_used_bytes);
@@ -125,8 +125,8 @@ fn of_quota(case: &Case<'_>) -> Option<Finding> {
         .then(|| Finding::warning(Code::QuotaFillsUp, text, fix).command(compact(node)))
 }
 
-fn of_disk(witness: Witness<'_>) -> Option<Finding> {
-    let Witness { id, name, node, .. } = witness;
+fn of_disk(reporter: Reporter<'_>) -> Option<Finding> {
+    let Reporter { id, name, node, .. } = reporter;
     let free_bytes = node.free_bytes?;
     if free_bytes < FREE_BYTES_MIN {
         return Some(full_disk(
@@ -137,9 +137,9 @@ fn of_disk(witness: Witness<'_>) -> Option<Finding> {
         ));
     }
     let forecast = forecast(
-        witness,
+        reporter,
         free_bytes - FREE_BYTES_MIN,
-        witness.evidence.growth.disk_bytes_per_s,
+        reporter.evidence.growth.disk_bytes_per_s,
     );
     let text = format!(
         "The disk of {name} has {} left{}. Writes need {}.",
@@ -157,8 +157,8 @@ fn of_disk(witness: Witness<'_>) -> Option<Finding> {
 
 fn of_history(case: &Case<'_>) -> Option<Finding> {
     let least = case
-        .witnesses()
-        .min_by_key(|witness| witness.evidence.uncompacted_revisions)?;
+        .reporters()
+        .min_by_key(|reporter| reporter.evidence.uncompacted_revisions)?;
     let node = least.node;
     let revisions = least.evidence.uncompacted_revisions;
     let is_large = revisions >= limits::REVISIONS_MAX || node.db_used_bytes >= node.quota_bytes / 2;

@@ -179,7 +179,7 @@ fn each_fault_of_the_network_has_its_culprit() {
         (three().failing(&[(0, 2), (2, 0)], Unreachable), "link-broken ?02"),
         (three().failing(&[(0, 2)], Refused), "link-broken ?02"),
         (three().failing(&all, Slow), "link-slow ?012"),
-        // As the member with the fault sees it.
+        // The member with the fault is the only reporter.
         (
             three().failing(FROM_2, DropsLarge).without(0).without(1),
             "link-drops-large-packets ?012",
@@ -552,7 +552,8 @@ proptest! {
         use Fault::*;
         let mut scene = Scene::new(voters);
         for (faulty, other, is_outgoing, kind) in faults {
-            let (faulty, other) = (faulty % (voters / 2), other % voters);
+            let faulty = faulty % (voters / 2);
+            let other = other % voters;
             let link = if is_outgoing { (faulty, other) } else { (other, faulty) };
             if faulty != other {
                 scene = scene.failing(&[link], [Unreachable, Tls, Unanswered, Slow, DropsLarge, LowBandwidth][kind]);

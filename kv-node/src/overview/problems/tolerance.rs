@@ -1,4 +1,4 @@
-//! How many voters a cluster can lose, whichever they are. The leader only knows its own links, but its successor needs the others.
+//! Computes how many arbitrary voters a cluster can lose. The leader only knows its own links, but a successor depends on the others.
 
 use super::{case::Case, summary::responds};
 use crate::{data_dir::quota::FREE_BYTES_MIN, overview::evidence::Fault};
@@ -6,13 +6,13 @@ use crate::{data_dir::quota::FREE_BYTES_MIN, overview::evidence::Fault};
 /// With more voters, trying all choices takes too long, and any broken link counts as the worst case.
 const VOTERS_MAX: usize = 12;
 
-/// At most `by_leader`, which is what the leader says.
+/// The failure tolerance, which never exceeds the leader's own figure `by_leader`.
 pub(in crate::overview) fn tolerance(case: &Case<'_>, by_leader: i64) -> i64 {
     let members = case.cluster.members.iter();
     let working =
         members.filter(|member| case.votes(&member.id) && responds(member) && member.health != "stalled");
     let is_unfit = |id: &str| {
-        case.witnesses().any(|it| {
+        case.reporters().any(|it| {
             let is_stalled = it
                 .evidence
                 .log_disk

@@ -43,7 +43,8 @@ fn of_rivals(archive: &Archive) -> Option<(String, &'static str)> {
         .timelines
         .iter()
         .find(|timeline| Some(timeline.number) == archive.timeline)?;
-    let (own, rival) = (own.number, own.rivals.first()?);
+    let rival = own.rivals.first()?;
+    let own = own.number;
     Some((
         format!(
             "Another lineage has continued in the archive, in timeline {rival}, alongside this cluster's timeline {own}. A restore needs --timeline."
