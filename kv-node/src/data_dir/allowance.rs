@@ -5,8 +5,8 @@
 //! store is smaller than ever since. The leader decides, the others copy it (`node::maintenance::allowance`), and all keep it in
 //! their identity: the replicated state has no place for it that 0.1.2 could read.
 
-/// What the memory of the state counts. A node that receives a snapshot has two states, which then take four fifths of the
-/// quota. The rest is for caches and requests.
+/// The bytes that the state's memory counts towards the quota. A node that receives a snapshot holds two states, which then take four
+/// fifths of the quota. The rest is for caches and requests.
 pub(crate) fn charge(memory_bytes: u64) -> u64 {
     memory_bytes * 5 / 2
 }
@@ -14,7 +14,7 @@ pub(crate) fn charge(memory_bytes: u64) -> u64 {
 /// The part of the [`charge`] that the quota does not count.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Allowance {
-    /// As much as the store needs: no leader has decided yet, or the leader does not count memory.
+    /// Unlimited: no leader has decided yet, or the leader does not count memory.
     #[default]
     Open,
     /// This many bytes.
@@ -22,7 +22,7 @@ pub(crate) enum Allowance {
 }
 
 impl Allowance {
-    /// It has ended, or was never needed.
+    /// No allowance: it has ended, or was never needed.
     pub(crate) const NONE: Allowance = Allowance::Fixed(0);
 
     /// The inverse of [`Allowance::bytes`].
@@ -30,7 +30,7 @@ impl Allowance {
         bytes.map_or(Allowance::Open, Allowance::Fixed)
     }
 
-    /// As it is stored and sent.
+    /// The allowance in the form that is stored and sent.
     pub(crate) fn bytes(self) -> Option<u64> {
         match self {
             Allowance::Open => None,
@@ -43,7 +43,7 @@ impl Allowance {
         charge - self.needed(charge, quota_bytes)
     }
 
-    /// What a leader makes of it, whose store is current and has this charge.
+    /// The allowance that a leader sets if its store is current and has this charge.
     pub(crate) fn reviewed(self, charge: u64, quota_bytes: u64) -> Allowance {
         Allowance::Fixed(self.needed(charge, quota_bytes))
     }

@@ -135,7 +135,7 @@ pub enum DirError {
         "data directory {0} is in use by another process: stop that node, or start this one with another --data-dir"
     )]
     InUse(PathBuf),
-    /// It belongs to etcd.
+    /// The directory belongs to etcd.
     #[error(
         "{0} is an etcd data directory. Stop etcd, create a new directory from it, and start the node with that: \
          quorate snapshot restore {word} --data-dir NEW-DIR (all members of a cluster must restore the same copy)",
@@ -149,13 +149,13 @@ pub enum DirError {
          To start without the data instead, move the directory aside"
     )]
     Unfinished(PathBuf),
-    /// It cannot be shared, because it contains the data of a node that did not share it.
+    /// The directory cannot be shared, because it contains the data of a node that did not share it.
     #[error(
         "{0} contains the data of a single node: start that without --shared-data-dir, or move identity.*, wal and \
          store to {0}/node-1 first"
     )]
     NotShared(PathBuf),
-    /// It cannot be shared, because a backup was restored into it.
+    /// The directory cannot be shared, because a backup was restored into it.
     #[error(
         "{0} contains a restored backup: restore it into {0}/node-1 instead, and start that member once without \
          --shared-data-dir"
@@ -169,7 +169,7 @@ pub enum DirError {
     Io {
         /// The path that cannot be used.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
     /// Written by a later release.
@@ -179,7 +179,7 @@ pub enum DirError {
     Newer {
         /// The identity file.
         path: PathBuf,
-        /// Its format.
+        /// The format version in the file.
         found: u32,
     },
     /// The identity file is damaged.
@@ -190,7 +190,7 @@ pub enum DirError {
     Damaged {
         /// The identity file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: serde_json::Error,
     },
     /// There is a log without its identity.

@@ -1,6 +1,6 @@
 //! The last error of the store or the log, which `status` shows for a while after the node has recovered from it.
 //!
-//! One that ends a run is also written to a file. Nothing depends on that, because the disk has just failed.
+//! An error that stops the node is also written to a file. That is best effort, because the disk has just failed.
 
 use std::{
     fs,
@@ -23,7 +23,7 @@ struct Noted {
     error: String,
 }
 
-/// Clones share it. Times are since 1970.
+/// The last disk error. Clones share it. Times are Unix times.
 #[derive(Clone)]
 pub(crate) struct LastError {
     path: PathBuf,
@@ -61,7 +61,7 @@ impl LastError {
         incidents::take(self.path.parent()?)
     }
 
-    /// 0 if there was none.
+    /// The Unix time of the last error in seconds; 0 if there was none.
     pub(crate) fn unix_s(&self) -> u64 {
         self.noted.lock().as_ref().map_or(0, |noted| noted.unix_s)
     }

@@ -1,5 +1,5 @@
-//! The name and addresses with which a node was started last, and what becomes of them if it is restarted without
-//! their flags: what a data directory knows wins over defaults. No I/O.
+//! The name and addresses of a node's last start. If the node restarts without the corresponding flags, these stored values take precedence
+//! over defaults. No I/O.
 
 use serde::{Deserialize, Serialize};
 

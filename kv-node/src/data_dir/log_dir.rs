@@ -73,7 +73,7 @@ pub enum LogDirError {
     Io {
         /// The path that cannot be used.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
 }

@@ -26,14 +26,14 @@ use tokio::time::Instant;
 use super::{
     allowance::{Allowance, charge},
     log_dir::LOG,
-    reserve::{self, Room, Step},
+    reserve::{self, FreeSpace, Step},
 };
 use crate::runtime::blocking::{is_alone, spawn_blocking};
 
 /// With less free disk space than this, writes that grow the store are rejected. The rest is for the next segment
 /// of the log, and for the store to write what is already in the log.
 pub(crate) const FREE_BYTES_MIN: u64 = 192 << 20;
-/// A warning is logged when this percentage of the quota is used, and again only after the use was below the second one.
+/// A warning is logged when this percentage of the quota is used, and again only after usage has fallen below [`QUOTA_RELIEF_PERCENT`].
 const QUOTA_WARNING_PERCENT: u64 = 80;
 const QUOTA_RELIEF_PERCENT: u64 = 70;
 /// How often the free space is checked.
@@ -74,7 +74,7 @@ pub(crate) struct Space {
 }
 
 impl Space {
-    /// For a node's log and store; `quota_bytes` limits the bytes in use in the store.
+    /// Tracks the space of a node's log and store. `quota_bytes` limits the bytes in use in the store.
     pub(crate) fn new(wal: Wal, store: Store, quota_bytes: u64) -> Space {
         Space {
             exhausted: Arc::default(),
@@ -143,7 +143,7 @@ impl Space {
         on_disk.max(self.state_bytes())
     }
 
-    /// The same without the disk.
+    /// Like [`Space::used_bytes`], but ignores the space on disk.
     fn state_bytes(&self) -> u64 {
         let allowance = self.allowance();
         self.store.with_state(|state| {
@@ -194,11 +194,11 @@ impl Space {
         let Some(dir) = self.reserve_dir.get().cloned() else {
             return;
         };
-        // `look` reports the error.
+        // `check_disk` reports the error.
         let Ok(free) = free_bytes(&dir) else { return };
         let held = reserve::held_bytes(&dir);
         let Some(step) = Step::due(
-            Room::of(free.saturating_add(held), FREE_BYTES_MIN),
+            FreeSpace::of(free.saturating_add(held), FREE_BYTES_MIN),
             held,
             is_needed,
         ) else {
@@ -221,7 +221,7 @@ impl Space {
             self.reserve_dir.get_or_init(|| dir.as_ref().to_owned());
         }
         loop {
-            self.look(dir.as_ref(), free_bytes(dir.as_ref()));
+            self.check_disk(dir.as_ref(), free_bytes(dir.as_ref()));
             let used_bytes = self.used_bytes();
             let quota_bytes = self.quota_bytes;
             let is_near = is_near_quota(used_bytes, quota_bytes, has_warned);
@@ -246,7 +246,7 @@ impl Space {
             .store(used_bytes >= self.quota_bytes, Ordering::Relaxed);
     }
 
-    fn look(&self, dir: &Path, free_bytes: std::io::Result<u64>) {
+    fn check_disk(&self, dir: &Path, free_bytes: std::io::Result<u64>) {
         self.measure_store();
         let free = match free_bytes {
             Ok(free) => free,

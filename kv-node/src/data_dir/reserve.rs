@@ -11,31 +11,31 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 /// Earlier releases accept every name that begins with `store`.
 const FILE: &str = "store.reserve";
-/// What the store's engine leaves free, and one of its files.
+/// The size of the reserve: the margin that the store's engine leaves free, plus one of its files.
 const RESERVE_BYTES: u64 = 64 << 20;
 /// The reserve is taken if less than this is free, and given back at twice as much.
 const TIGHT_BYTES: u64 = 2 << 30;
 
-/// How much room a disk has, with the reserve.
+/// The level of free space on a disk, counting the reserve as free.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Room {
+pub(super) enum FreeSpace {
     /// Too little to free space without the reserve.
     Full,
-    /// So little that writes are rejected.
+    /// Writes are rejected.
     Low,
     Tight,
     Enough,
     Ample,
 }
 
-impl Room {
-    pub(super) fn of(free_bytes: u64, low_bytes: u64) -> Room {
+impl FreeSpace {
+    pub(super) fn of(free_bytes: u64, low_bytes: u64) -> FreeSpace {
         match free_bytes / TIGHT_BYTES {
-            _ if free_bytes < 2 * RESERVE_BYTES => Room::Full,
-            _ if free_bytes < low_bytes => Room::Low,
-            0 => Room::Tight,
-            1 => Room::Enough,
-            _ => Room::Ample,
+            _ if free_bytes < 2 * RESERVE_BYTES => FreeSpace::Full,
+            _ if free_bytes < low_bytes => FreeSpace::Low,
+            0 => FreeSpace::Tight,
+            1 => FreeSpace::Enough,
+            _ => FreeSpace::Ample,
         }
     }
 }
@@ -49,11 +49,11 @@ pub(super) enum Step {
 
 impl Step {
     /// `is_needed` says that the node is freeing space, or cannot continue without any.
-    pub(super) fn due(room: Room, held_bytes: u64, is_needed: bool) -> Option<Step> {
-        match room {
-            Room::Full if held_bytes > 0 && is_needed => Some(Step::Release),
-            Room::Tight if held_bytes < RESERVE_BYTES => Some(Step::Take),
-            Room::Ample if held_bytes > 0 => Some(Step::Release),
+    pub(super) fn due(free_space: FreeSpace, held_bytes: u64, is_needed: bool) -> Option<Step> {
+        match free_space {
+            FreeSpace::Full if held_bytes > 0 && is_needed => Some(Step::Release),
+            FreeSpace::Tight if held_bytes < RESERVE_BYTES => Some(Step::Take),
+            FreeSpace::Ample if held_bytes > 0 => Some(Step::Release),
             _ => None,
         }
     }
@@ -98,8 +98,8 @@ mod tests {
             (3000, false, 64),
             (5000, false, 0),
         ] {
-            let room = Room::of(free_mib << 20, 192 << 20);
-            if let Some(step) = Step::due(room, held_bytes(dir.path()), is_needed) {
+            let free_space = FreeSpace::of(free_mib << 20, 192 << 20);
+            if let Some(step) = Step::due(free_space, held_bytes(dir.path()), is_needed) {
                 step.run(dir.path()).unwrap();
             }
             assert_eq!(held_bytes(dir.path()) >> 20, held_mib, "{free_mib} {is_needed}");

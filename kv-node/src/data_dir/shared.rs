@@ -57,7 +57,7 @@ pub(crate) fn take(shared: &Path, name: &str, peer_urls: &[String]) -> Result<(P
     let turn = turn.map_err(failed)?;
     // Only one node chooses at a time: checking a subdirectory locks it for a moment, and other nodes would skip it.
     turn.lock().map_err(failed)?;
-    // Beside that data, the node would start without any.
+    // In a subdirectory, the node would start empty and ignore the existing data.
     if DataDir::is_used(shared) {
         return Err(DirError::NotShared(shared.to_owned()));
     }
@@ -128,12 +128,12 @@ fn best_member(free: &[Free], name: &str, peer_urls: &[String]) -> Option<usize>
     best.map(|(index, _)| index)
 }
 
-/// Whether `witness` was in a cluster with `member`, and no longer lists it. A witness that does not list itself is still
-/// catching up. One that was killed while `member` joined looks the same, so this never justifies emptying a directory.
-fn has_seen_removal(witness: &Identity, member: &Identity) -> bool {
-    member.members.contains_key(&witness.node_id)
-        && witness.members.contains_key(&witness.node_id)
-        && !witness.members.contains_key(&member.node_id)
+/// Whether `observer` was in a cluster with `member`, and no longer lists it. An observer that does not list itself is still catching up.
+/// One that was killed while `member` joined looks the same, so this never justifies emptying a directory.
+fn has_seen_removal(observer: &Identity, member: &Identity) -> bool {
+    member.members.contains_key(&observer.node_id)
+        && observer.members.contains_key(&observer.node_id)
+        && !observer.members.contains_key(&member.node_id)
 }
 
 fn numbers(shared: &Path) -> io::Result<BTreeSet<u32>> {

@@ -49,7 +49,7 @@ pub(crate) struct Caches {
 }
 
 impl Caches {
-    /// Divides a number of bytes.
+    /// Divides a memory budget among the caches.
     pub(crate) fn within(bytes: u64) -> Caches {
         let eighth = bytes / 8;
         Caches {

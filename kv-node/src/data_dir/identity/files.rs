@@ -101,7 +101,7 @@ fn is_outdated(first: &Found, copy: &Found, owner_of_log: Option<u64>) -> bool {
     if first.serial.is_some() {
         return first.serial < copy.serial;
     }
-    // An earlier release wrote it, before or after the copy. A member with a log never takes these back.
+    // An earlier release wrote the first file, before or after the copy. A member with a log never resets the fields compared below.
     let first = &first.identity;
     let copy = &copy.identity;
     owner_of_log.is_some()

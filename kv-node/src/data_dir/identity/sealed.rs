@@ -7,10 +7,10 @@ const AFTER_SEAL: &[u8] = b"\",";
 /// What the seal says about a text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Seal {
-    /// It was written like this, with this serial number.
+    /// The text is unchanged, and has this serial number.
     Intact(u64),
     Broken,
-    /// There is none, or the length has changed: a disk does not do that and leave valid JSON, but an editor does.
+    /// There is no seal, or the length has changed. An editor changes the length and leaves valid JSON, but disk damage does not.
     Absent,
 }
 
