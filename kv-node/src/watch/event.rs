@@ -35,9 +35,9 @@ pub struct Event {
     pub record: Record,
     previous: OnceLock<Option<KeyValue>>,
     looking_up: Mutex<()>,
-    /// Without and with the previous value.
+    /// The encoded size without and with the previous value.
     encoded_len: [OnceLock<usize>; 2],
-    /// How often it is in inboxes.
+    /// The number of deliveries of this event that wait in inboxes.
     waiting: AtomicUsize,
 }
 

@@ -55,20 +55,20 @@ pub enum AddError {
 pub enum Notification {
     /// Events of a watch.
     Events {
-        /// The watch.
+        /// The watch that receives the events.
         watch: WatchKey,
-        /// Its tag.
+        /// The watch's [`WatchSpec::tag`].
         tag: i64,
-        /// One or more, in order.
+        /// At least one event, in order.
         events: Vec<Arc<Event>>,
         /// With these events, the watch has received everything up to this revision.
         through: i64,
     },
     /// Events that a watch still needed were compacted. The watch has ended.
     Compacted {
-        /// The watch.
+        /// The watch that has ended.
         watch: WatchKey,
-        /// Its tag.
+        /// The watch's [`WatchSpec::tag`].
         tag: i64,
         /// The oldest revision that can be read.
         compacted: i64,
@@ -94,7 +94,7 @@ pub struct Feed {
 
 struct Watch {
     spec: WatchSpec,
-    /// Its number on the hub's board, or in `behind`.
+    /// The watch's number on the hub's board, or in `behind`.
     number: u64,
     is_live: bool,
     /// The first revision that has not been delivered yet. Not updated while the watch is live.
@@ -171,7 +171,7 @@ impl Feed {
     /// The latest published revision, if one watch, or all watches, have received everything up to it. `None` if
     /// notifications are still pending.
     pub fn progress(&self, of: Option<WatchKey>) -> Option<i64> {
-        // This must be read before the inbox: everything published by then is in the inbox.
+        // Read the revision before the inbox: everything published by then is in the inbox.
         let published = self.hub.published();
         let is_live = match of {
             Some(key) => self.watches.get(&key).is_some_and(|watch| watch.is_live),
@@ -199,11 +199,11 @@ impl Feed {
         loop {
             if self.found.is_empty()
                 && !(self.history_first && self.behind_count > 0)
-                && self.look_into_inbox()
+                && self.drain_inbox()
                 && self.found.is_empty()
                 && self.behind_count == 0
             {
-                // All of it was for watches that have ended. The caller may wait for progress, which is possible now.
+                // All events were for watches that have ended. Return, because the caller may be waiting to report progress.
                 return Ok(Vec::new());
             }
             if self.found.is_empty() && self.behind_count > 0 {
@@ -223,9 +223,9 @@ impl Feed {
     }
 
     /// Turns the events in the inbox into notifications. Returns whether there were any.
-    fn look_into_inbox(&mut self) -> bool {
+    fn drain_inbox(&mut self) -> bool {
         self.history_first = true;
-        // This must be read before the inbox: everything published by then is in the inbox.
+        // Read the revision before the inbox: everything published by then is in the inbox.
         let published = self.hub.published();
         let taken = self.inbox.take();
         let last = taken.ready.last().map_or(0, |last| last.event.at.main);
@@ -235,7 +235,7 @@ impl Feed {
         };
         self.is_late = taken.bytes >= LATE_BYTES || taken.closed_from.is_some();
         let had_any = !taken.ready.is_empty() || taken.closed_from.is_some();
-        self.sort_out(taken.ready, through);
+        self.group_by_watch(taken.ready, through);
         if let Some(from) = taken.closed_from {
             self.fall_behind(from);
         }
@@ -243,7 +243,7 @@ impl Feed {
     }
 
     /// Turns deliveries into notifications, one for each watch.
-    fn sort_out(&mut self, deliveries: Vec<Delivery>, through: i64) {
+    fn group_by_watch(&mut self, deliveries: Vec<Delivery>, through: i64) {
         let mut events: BTreeMap<WatchKey, Vec<Arc<Event>>> = BTreeMap::new();
         let mut deliveries = deliveries.into_iter();
         // Most streams have a single watch, which is then looked up only once.
@@ -318,7 +318,7 @@ impl Feed {
 
     /// Events from a revision on, including all that the watches that are behind want.
     async fn past(&self, from: i64) -> Result<Past, HistoryError> {
-        // Nothing else may make this task yield, if its watches want none of the events.
+        // Yield explicitly: if the watches want none of the events, nothing else would.
         tokio::task::coop::consume_budget().await;
         if let Some(past) = self.hub.recent(from) {
             return Ok(past);
@@ -356,7 +356,7 @@ impl Feed {
             });
         }
         self.skip_to(through + 1);
-        self.sort_out(deliveries, through);
+        self.group_by_watch(deliveries, through);
     }
 
     /// Notes that the watches that are behind need nothing before `next`.

@@ -207,7 +207,7 @@ impl Hub {
         self.shared.counters.watches.load(Ordering::Relaxed) > 0
     }
 
-    /// What lets late events go before new writes.
+    /// Prioritizes late events over new writes.
     pub(crate) fn priority(&self) -> &Arc<Priority> {
         &self.shared.priority
     }

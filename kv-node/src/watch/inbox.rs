@@ -118,7 +118,7 @@ impl Inbox {
         let Some(first) = waiting.ready.first().map(|first| first.event.at.main) else {
             return;
         };
-        // If it was closed already, then from a later revision on.
+        // If the inbox was already closed, it was from a later revision.
         waiting.closed_from = Some(first);
         self.empty(&mut waiting);
         self.arrived.notify_one();

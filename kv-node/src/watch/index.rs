@@ -233,14 +233,14 @@ impl<T> Ranges<T> {
         self.gone = 0;
         self.last_end.clear();
         self.last_end.resize(self.sorted.len(), 0);
-        self.lay_tree(0..self.sorted.len());
+        self.build_tree(0..self.sorted.len());
     }
 
     /// Fills `last_end` for a stretch. Returns the index of the span that ends last in it.
-    fn lay_tree(&mut self, stretch: Range<usize>) -> Option<usize> {
+    fn build_tree(&mut self, stretch: Range<usize>) -> Option<usize> {
         let root = middle(&stretch)?;
-        let left = self.lay_tree(stretch.start..root);
-        let right = self.lay_tree(root + 1..stretch.end);
+        let left = self.build_tree(stretch.start..root);
+        let right = self.build_tree(root + 1..stretch.end);
         let later = |a: usize, b: usize| match (&self.sorted[a].end, &self.sorted[b].end) {
             (None, _) => Ordering::Greater,
             (_, None) => Ordering::Less,

@@ -44,7 +44,7 @@ pub(crate) const WATCHES_MAX: usize = 1 << 18;
 pub(crate) const FEEDS_MAX: usize = 1 << 15;
 /// Maximum size of the events in one inbox, in bytes. Beyond it, the feed reads the history instead.
 const INBOX_BYTES_MAX: usize = 1 << 20;
-/// The same limit for all inboxes of a node together, in which an event counts once. Beyond it, the fullest ones are emptied.
+/// Maximum size of the events in all inboxes of a node, counting each event once. Beyond it, the fullest inboxes are emptied.
 const INBOXES_BYTES_MAX: usize = 64 << 20;
 /// A feed that takes this many bytes of events from its inbox at once is late.
 const LATE_BYTES: usize = INBOX_BYTES_MAX / 4;

@@ -1,4 +1,4 @@
-//! Lets late events go before new writes.
+//! Prioritizes late watch events over new writes.
 //!
 //! A write is one request, but can cause thousands of responses. If the processor is the limit and all tasks took turns
 //! alike, watches would fall ever further behind. So a client's write first yields to the other tasks, for as long as they
