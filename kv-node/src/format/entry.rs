@@ -140,7 +140,7 @@ enum PayloadForm<M, C> {
 }
 
 impl<M> EntryForm<M, &[u8]> {
-    /// The same entry, with a command that shares the memory of the frame that it was read from.
+    /// Converts the entry so that its command shares the memory of the frame that it was read from.
     pub(super) fn sharing(self, frame: &Bytes) -> EntryForm<M> {
         EntryForm {
             log_id: self.log_id,

@@ -44,7 +44,7 @@ impl<M: Form<Member>> PointForm<M> {
     }
 }
 
-/// Under [`super::protocol::Feature::Charter`].
+/// An applied point with a charter. Written only under [`super::protocol::Feature::Charter`].
 #[derive(Serialize, Deserialize)]
 struct CharteredForm<M> {
     point: PointForm<M>,
@@ -86,7 +86,7 @@ struct Template {
 }
 
 impl PointEncoder {
-    /// The same bytes as from [`super::encode`].
+    /// Encodes a point, with the same result as [`super::encode`].
     pub(crate) fn encode(&mut self, point: &RaftPoint) -> Result<Bytes, FormatError> {
         let fits = |known: &Template| {
             known.point.membership == point.membership && known.point.charter == point.charter

@@ -7,7 +7,7 @@ pub(crate) const PROTOCOL: u32 = Formats::NEWEST.protocol;
 /// The oldest version that this build speaks. Consecutive releases must have one in common.
 pub(crate) const PROTOCOL_MIN: u32 = 1;
 
-/// What a node may use only if the other members have it, too. `Node::may_use` decides that.
+/// A capability that a node may use only if the other members support it. See `Node::may_use`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Feature {
     /// The leader keeps renewals of leases in its memory, instead of logging them.
@@ -59,14 +59,14 @@ const CHANGES: &[([u32; 3], Formats)] = &[
 ];
 
 impl Formats {
-    /// Those of this build.
+    /// The formats of this build.
     pub const NEWEST: Formats = CHANGES[CHANGES.len() - 1].1;
 
     const fn new(protocol: u32, store: u32) -> Formats {
         Formats { protocol, store }
     }
 
-    /// Those of a release such as `0.1.2`.
+    /// The formats of a release such as `0.1.2`.
     ///
     /// # Errors
     /// If this build cannot keep to them. The text names the releases that it can.

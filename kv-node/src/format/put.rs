@@ -13,7 +13,7 @@ use super::{FormatError, Record, frame, types::Charter};
 const AS: u8 = 5;
 /// The version of the frame of a [`LogCommand::Copy`].
 const WITH_AUTHORS: u8 = 2;
-/// Those of a [`LogCommand::CopyLarge`] and a [`LogCommand::Amend`].
+/// The frame versions of [`LogCommand::CopyLarge`] and [`LogCommand::Amend`].
 const LARGE_COPY: u8 = 3;
 const AMENDMENT: u8 = 4;
 /// The number of [`Caller::User`], as which an origin is encoded.

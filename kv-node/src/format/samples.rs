@@ -440,7 +440,7 @@ pub(crate) fn member() -> Member {
 /// A membership that is written in version 1: a joint configuration with a learner, and members of every role,
 /// with and without a zone.
 pub(crate) fn membership() -> Membership<u64, Member> {
-    let standings = every!(MemberRole { Joined, Voter, Learner } [MemberRole::Joined, MemberRole::Voter, MemberRole::Learner]);
+    let roles = every!(MemberRole { Joined, Voter, Learner } [MemberRole::Joined, MemberRole::Voter, MemberRole::Learner]);
     let member = |(id, role)| {
         let zone = if id == 1 { String::new() } else { format!("z{id}") };
         (
@@ -452,11 +452,11 @@ pub(crate) fn membership() -> Membership<u64, Member> {
             },
         )
     };
-    let nodes: BTreeMap<u64, Member> = (1..).zip(values(standings)).map(member).collect();
+    let nodes: BTreeMap<u64, Member> = (1..).zip(values(roles)).map(member).collect();
     Membership::new(vec![[1].into(), [1, 2].into()], nodes).expect("all voters have nodes")
 }
 
-/// The same, with a member that has a field of a later release.
+/// Like [`membership`], with a member that has a field of a later release.
 pub(crate) fn later_membership() -> Membership<u64, Member> {
     let membership = membership();
     let mut members: BTreeMap<u64, Member> = membership
@@ -533,7 +533,7 @@ pub(crate) fn appends() -> [AppendEntriesRequest<TypeConfig>; 3] {
     [heartbeat, request(membership()), request(later_membership())]
 }
 
-/// The responses to them.
+/// Responses to AppendEntries requests.
 pub(crate) fn append_answers() -> Vec<AppendResult<TypeConfig>> {
     type Refused = AppendError<TypeConfig>;
     let refused = every!(Refused { Conflict, HigherVote } [Refused::Conflict { log_id: LOG_ID(), hint: None }, Refused::HigherVote(votes()[0])]);
@@ -552,7 +552,7 @@ pub(crate) fn vote_requests() -> [VoteRequest<TypeConfig>; 2] {
     [VoteRequest::new(vote, None), transfer]
 }
 
-/// The responses to them.
+/// Responses to vote requests.
 pub(crate) fn vote_answers() -> [VoteResponse<TypeConfig>; 2] {
     let [vote, leader] = votes();
     [
@@ -566,7 +566,7 @@ pub(crate) fn transfer() -> TransferLeaderRequest<TypeConfig> {
     TransferLeaderRequest::new(votes()[1], 2, Some(LOG_ID()))
 }
 
-/// The responses to it.
+/// Responses to a leader transfer request.
 pub(crate) fn transfer_answers() -> Vec<TransferLeaderResponse<TypeConfig>> {
     type Refused = TransferLeaderError<TypeConfig>;
     let [actual, expected] = votes();

@@ -1,4 +1,4 @@
-//! What became of a proposal. Leaders send this to the followers that have forwarded it.
+//! The result of a proposal, which the leader sends to the follower that forwarded it.
 
 use kv_core::Outcome;
 use serde::{Deserialize, Serialize};
@@ -59,6 +59,6 @@ pub enum Attempt {
     Done(Outcome),
     /// Refused before it was appended: there is another leader, or none.
     NotLeader,
-    /// It failed for another reason.
+    /// The attempt failed for another reason.
     Failed(ProposeError),
 }

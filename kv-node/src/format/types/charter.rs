@@ -1,4 +1,4 @@
-//! What belongs to a cluster as a whole, and not to whichever member leads it.
+//! The replicated cluster configuration, which does not depend on the flags of the current leader.
 //!
 //! The charter records the lineage ID with its ancestry, the archive and its encryption. It is changed by compare-and-set.
 
@@ -21,16 +21,16 @@ pub(crate) struct Charter {
     pub incarnation: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<Lineage>,
-    /// The URL of its archive.
+    /// The URL of the cluster's archive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub archive: Option<String>,
     /// Whether the archive and scheduled backups are encrypted.
     #[serde(skip_serializing_if = "is_false")]
     pub is_encrypted: bool,
-    /// Whether an operator has turned that off, so that plain objects may follow encrypted ones.
+    /// Whether an operator has disabled encryption, so that plain objects may follow encrypted ones.
     #[serde(skip_serializing_if = "is_false")]
     pub has_stopped_encrypting: bool,
-    /// Whether it has followed a source by itself, unlike the target of `migrate`.
+    /// Whether the cluster has followed a source with `--standby-of`, unlike the target of `migrate`.
     #[serde(skip_serializing_if = "is_false")]
     pub has_followed: bool,
     /// While a standby copies a full backup: the revision that it had before, whose state it keeps.
@@ -39,8 +39,8 @@ pub(crate) struct Charter {
     /// Whether a standby has left its source's history for a forced promotion, and can only finish that.
     #[serde(skip_serializing_if = "is_false")]
     pub is_forcing: bool,
-    /// The ID of a history in which the source of this standby has other writes than it has, because its disks were put back. A compaction
-    /// erases the proof of that.
+    /// The ID of a lineage in which this standby and its source have different writes, because the source's disks were rolled back. It is
+    /// stored because a compaction erases the evidence.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disputed: Option<u64>,
 }

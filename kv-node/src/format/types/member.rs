@@ -23,9 +23,9 @@ const FORMER_URLS_MAX: usize = 8;
 pub struct Member {
     /// The human-readable name; the host name unless `--name` says otherwise.
     pub name: String,
-    /// Its URLs for other nodes, as `http://host:port` or `https://host:port`.
+    /// The URLs for other nodes, as `http://host:port` or `https://host:port`.
     pub peer_urls: Vec<String>,
-    /// Its URLs for clients; empty until the node has announced itself once.
+    /// The URLs for clients; empty until the node has announced itself once.
     pub client_urls: Vec<String>,
     /// How it joined, and whether it may become a voter.
     #[serde(default, rename = "standing")]
@@ -34,7 +34,7 @@ pub struct Member {
     /// other members. A node that lost its data directory cannot claim the member again.
     #[serde(default)]
     pub claim: u64,
-    /// Its failure domain, `--zone`; empty if not configured.
+    /// The member's failure domain, `--zone`; empty if not configured.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub zone: String,
     /// The peer URLs that its node advertises, if a client has replaced them (`member update`). The update stays as long
@@ -143,7 +143,7 @@ impl Member {
 /// How a member joined, and whether it may become a voter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberRole {
-    /// It founded the cluster or joined through `--join`, and becomes a voter if there is room.
+    /// The member founded the cluster or joined through `--join`, and becomes a voter if there is room.
     #[default]
     Joined,
     /// A client added it as a voter, or promoted it: it has a vote, or gets one as soon as it has caught up.

@@ -18,11 +18,11 @@ pub(crate) struct RaftPoint {
     pub charter: Bytes,
 }
 
-/// What becomes of a command in the log.
+/// How a committed command is handled.
 pub(crate) enum Admission<'a> {
-    /// The store applies this.
+    /// The store applies the command.
     Apply(LogCommand<'a>),
-    /// It has ended with this result.
+    /// The command is already finished, with this result.
     Done(Result<Response, Error>),
 }
 
