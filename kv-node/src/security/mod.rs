@@ -1,4 +1,4 @@
-//! Who is at the other end of a connection: passwords and tokens (`auth`), and the certificates of the ports (`tls`).
+//! Authentication and transport security: passwords and tokens (`auth`), and the certificates of the ports (`tls`).
 //!
 //! May import `format`, `telemetry` and `runtime`. It knows nothing of Raft; what a user may do is decided in `kv_core`.
 

@@ -37,7 +37,7 @@ pub enum JwtError {
         option: &'static str,
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         error: io::Error,
     },
     /// The secret of an HS method cannot be read. The path is left out, because it may be the secret itself.

@@ -92,7 +92,7 @@ impl TokenKind {
             let (name, value) = word.split_once('=').ok_or(TokenOptionsError::Option(number))?;
             match known.iter().find(|known| known.eq_ignore_ascii_case(name.trim())) {
                 Some(name) => drop(options.insert(*name, value)),
-                // etcd starts with them, too.
+                // Only warn, because etcd also starts with unknown options.
                 None => tracing::warn!(
                     ?known,
                     "--auth-token: option {number} is unknown, and has no effect"

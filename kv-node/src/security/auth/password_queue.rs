@@ -52,7 +52,7 @@ impl PasswordAttempt {
         }
     }
 
-    /// The same attempt, as if the peer itself had made it.
+    /// This attempt, attributed to the connection's peer instead of the client that it names.
     fn of_peer(mut self) -> PasswordAttempt {
         self.host.client = None;
         self

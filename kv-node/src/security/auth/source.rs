@@ -1,4 +1,4 @@
-//! Where a request comes from.
+//! The client and proxy addresses of a request.
 
 use std::{
     fmt,
@@ -65,7 +65,7 @@ impl Source {
         }
     }
 
-    /// The same for all addresses of a host. With IPv6, a host can use any address in its /64 network.
+    /// Normalizes the addresses so that each host has one. With IPv6, a host can use any address in its /64 network.
     #[must_use]
     pub(crate) fn host(self) -> Source {
         Source {

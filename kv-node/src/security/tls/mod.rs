@@ -302,7 +302,7 @@ impl TlsArgs {
         Ok((files, makes_own))
     }
 
-    /// Likewise, for connections from members.
+    /// The files for connections from members, and whether the node creates them itself.
     fn peers(&self) -> Result<(Option<ServerFiles>, bool), TlsFlagsError> {
         let files = [self.peer_cert_file.clone(), self.peer_key_file.clone()];
         let makes_own = is_needed("--peer-auto-tls", self.peer_auto_tls, &files);

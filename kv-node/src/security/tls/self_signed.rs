@@ -29,7 +29,7 @@ pub enum SelfSignedError {
 pub struct Own {
     /// For connections from clients. The paths are relative to the data directory.
     pub client: Option<ServerFiles>,
-    /// Likewise, for connections from members.
+    /// The files for connections from members, also relative to the data directory.
     pub peer: Option<ServerFiles>,
     /// The hosts that they are for.
     pub hosts: Vec<String>,
