@@ -35,7 +35,7 @@ pub struct Listings {
 }
 
 impl Listings {
-    /// Those below this folder.
+    /// The listings below `dir`.
     pub fn at(dir: &Path) -> Listings {
         Listings {
             releases: dir.join("releases"),

@@ -9,7 +9,7 @@ use clap::Parser;
 use quorate_surface::{Entries, Kind, check, items};
 use serde::Deserialize;
 
-/// They replace dependencies of openraft, in this release or an earlier one, and are not for anybody else.
+/// Crates that replace dependencies of openraft, in this or an earlier release, and are not public API.
 const STAND_INS: [&str; 2] = ["base2histogram", "chrono_tz"];
 
 /// Compare the public items of the libraries with the listings. Run `scripts/test build` first.
@@ -59,7 +59,7 @@ fn main() -> anyhow::Result<()> {
         entries.extend(items::of_library(&json)?.into_iter().filter(is_listed));
         shapes.extend(items::shapes_of_library(&json)?.into_iter().filter(is_listed));
     }
-    // First, because a new field would otherwise be reported as an addition that only has to be listed.
+    // Check shapes first, because a new field would otherwise be reported as an addition that only has to be listed.
     check(Kind::Shapes, &shapes)?;
     check(Kind::Items, &entries)?;
     println!(
