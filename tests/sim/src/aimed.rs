@@ -3,7 +3,7 @@
 
 use crate::{
     net::Weather,
-    plan::{Blow, ClusterSettings, Fault, Load, Plan, Scheduled},
+    plan::{ClusterSettings, Fault, LeaderCrash, Load, Plan, Scheduled},
     random::Random,
 };
 
@@ -167,7 +167,7 @@ fn crashed_changes(random: &mut Random, plan: &mut Plan) -> Vec<Scheduled> {
         node: random.below(nodes as u64) as usize,
     };
     let mut crashed = |at_ms, change| {
-        let mut blow = |sent_percent| Blow {
+        let mut blow = |sent_percent| LeaderCrash {
             is_sent: random.percent(sent_percent),
             // Often short enough to be back for the first campaign of a follower.
             for_ms: heartbeat_ms * *random.pick(&[1, 1, 3, 30]),

@@ -16,8 +16,8 @@ use crate::{
     wire::{call, is_certain, is_write},
 };
 
-/// The timeout of a request. Longer than that of a node.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(7);
+/// The client's timeout for a request, which is longer than the node's.
+pub(crate) const CLIENT_TIMEOUT: Duration = Duration::from_secs(7);
 /// What clients have done so far.
 pub(crate) type History = Arc<Mutex<Vec<Record>>>;
 
@@ -226,7 +226,7 @@ impl Client {
     pub(crate) async fn ask(&mut self, node: Host, request: Request) -> Outcome {
         let transport = self.net.client(CLIENTS + self.number as usize, node);
         let start_ns = self.trace.now_ns();
-        let answered = match timeout(PATIENCE, call(transport, &request)).await {
+        let answered = match timeout(CLIENT_TIMEOUT, call(transport, &request)).await {
             Ok(answered) => answered,
             Err(_) => Err(Status::deadline_exceeded("the client timed out")),
         };

@@ -5,8 +5,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    hand::Hand,
     host::{Ending, Machine},
+    injector::Injector,
     net::Host,
     plan::{Fault, Plan, Scheduled},
     random::Random,
@@ -14,7 +14,7 @@ use crate::{
 
 /// Long enough for any other fault to end.
 const REPAIRED_WITHIN: Duration = Duration::from_secs(300);
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Plan {
     /// Adds damage, and removes the faults that take a copy away for good.
@@ -48,7 +48,7 @@ impl Plan {
     }
 }
 
-impl Hand {
+impl Injector {
     /// Returns once the store is whole again.
     pub(crate) async fn damage(&self, node: Host, blocks: &[usize], is_killed: bool) {
         {
@@ -68,7 +68,7 @@ impl Hand {
                     .verdict
                     .violated(format!("the store of node {node} stays damaged"));
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
             if self.verdict.take_restart(node) {
                 Box::pin(self.strike(Fault::Restart { node, for_ms: 0 })).await;
             }

@@ -1,4 +1,4 @@
-//! Links that work in part, and name servers that do not.
+//! Partial faults of network links, and faults of name servers.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -21,8 +21,9 @@ pub(crate) enum Flaw {
     Closed,
     /// Each message takes longer.
     Far { ms: u64 },
-    /// All connections share this rate.
-    Thin { bytes_per_s: u64 },
+    /// All connections on the link share this bandwidth.
+    #[serde(rename = "thin")]
+    LowBandwidth { bytes_per_s: u64 },
 }
 
 /// How name servers answer.
@@ -30,7 +31,8 @@ pub(crate) enum Flaw {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Lookups {
     #[default]
-    Sound,
+    #[serde(rename = "sound")]
+    Healthy,
     /// After the usual timeout of a resolver.
     Slow,
     Failing,
@@ -41,7 +43,7 @@ pub(crate) enum Lookups {
 pub(crate) struct Flaws {
     pub links: BTreeMap<Link, Flaw>,
     pub lookups: Lookups,
-    /// When each thin link has sent what it was given.
+    /// When each low-bandwidth link will have sent its queued bytes.
     busy_until: BTreeMap<Link, Instant>,
 }
 
@@ -61,9 +63,9 @@ impl Flaws {
         }
     }
 
-    /// Queues bytes on a link. Returns when they will have been sent, if the link is thin.
+    /// Queues bytes on a link. Returns when they will have been sent, if the link's bandwidth is limited.
     pub(crate) fn queue(&mut self, link: Link, bytes: usize) -> Option<Instant> {
-        let Flaw::Thin { bytes_per_s } = self.links.get(&link)? else {
+        let Flaw::LowBandwidth { bytes_per_s } = self.links.get(&link)? else {
             return None;
         };
         let now = Instant::now();

@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// way the checks take the same share of the time in long and short runs.
 const STATE_REVISIONS: i64 = 250;
 /// Maximum number of log bytes that are compared in one check.
-const LOOK_BYTES: usize = 1 << 20;
+const CHECK_BYTES: usize = 1 << 20;
 
 /// Checks all nodes. Clones share what they have seen.
 #[derive(Clone)]
@@ -36,7 +36,7 @@ struct Seen {
     compared: BTreeMap<u64, u64>,
     /// Checksum of the state at each applied index.
     states: BTreeMap<u64, u32>,
-    looks: i64,
+    checks: i64,
 }
 
 impl Invariants {
@@ -53,12 +53,12 @@ impl Invariants {
     pub(crate) async fn watch(self) {
         loop {
             sleep(INTERVAL).await;
-            self.look(false).await;
+            self.check(false).await;
         }
     }
 
     /// Checks all nodes once. The complete state is only compared if that is due, or in the last check.
-    pub(crate) async fn look(&self, is_last: bool) {
+    pub(crate) async fn check(&self, is_last: bool) {
         let nodes: Vec<Node> = self
             .cluster
             .lock()
@@ -66,9 +66,9 @@ impl Invariants {
             .iter()
             .filter_map(Machine::node)
             .collect();
-        self.seen.lock().looks += 1;
+        self.seen.lock().checks += 1;
         for node in nodes {
-            let found = self.seen.lock().look(&node, is_last);
+            let found = self.seen.lock().check(&node, is_last);
             if let Err(what) = found {
                 self.verdict.violated(what);
             }
@@ -77,7 +77,7 @@ impl Invariants {
 }
 
 impl Seen {
-    fn look(&mut self, node: &Node, is_last: bool) -> Result<(), String> {
+    fn check(&mut self, node: &Node, is_last: bool) -> Result<(), String> {
         self.one_leader(node)?;
         self.same_entries(node)?;
         if is_last || self.is_state_due(node) {
@@ -90,7 +90,7 @@ impl Seen {
         let kept = node
             .store()
             .with_state(|state| state.revision() - state.compacted());
-        self.looks % (1 + kept / STATE_REVISIONS) == 0
+        self.checks % (1 + kept / STATE_REVISIONS) == 0
     }
 
     /// At most one leader in a term.
@@ -111,7 +111,7 @@ impl Seen {
         let id = node.identity().member_id;
         let applied = node.store().applied().map_or(0, |point| point.index);
         let from = self.compared.get(&id).map_or(0, |last| last + 1);
-        let entries = node.wal().read(from..applied + 1, LOOK_BYTES);
+        let entries = node.wal().read(from..applied + 1, CHECK_BYTES);
         for entry in entries.map_err(|error| format!("cannot read the log of {id:x}: {error}"))? {
             let index = entry.position.index;
             let ours = (entry.position.term, crc32c::crc32c(&entry.payload));

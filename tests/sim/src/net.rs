@@ -1,6 +1,6 @@
 //! The simulated network between nodes, and between clients and nodes.
 //!
-//! It behaves like TCP and HTTP/2: each stream is in order, and lost packets are sent again after a delay. Calls can
+//! The network behaves like TCP and HTTP/2: each stream is in order, and lost packets are sent again after a delay. Calls can
 //! overtake each other. If a link is cut, data in transit arrive when it is restored. A connection breaks some time
 //! after its link was cut or its peer was killed, together with all calls on it.
 
@@ -44,7 +44,7 @@ const KEEPALIVE: Duration = Duration::from_secs(2);
 const RETRANSMISSION: Duration = Duration::from_millis(200);
 /// The minimum delay of a message.
 const DELAY_MIN: Duration = Duration::from_micros(50);
-/// What a connection sends at once on a thin link, before the others have their turns.
+/// Bytes that a connection sends on a low-bandwidth link before the others get their turns.
 const TURN_BYTES: usize = 4 << 10;
 /// The time that a slow lookup takes.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -131,7 +131,7 @@ impl Connection {
         (self.from.host, self.to.host)
     }
 
-    /// Whether a flaw lets nothing of it pass in a direction.
+    /// Whether a flaw blocks this connection in one direction.
     fn is_blocked(&self, flaws: &Flaws, link: Link) -> bool {
         flaws.is_closed(self.opened())
             || (*self.clogged.lock() == Some(link) && flaws.drops(link, usize::MAX))
@@ -205,7 +205,7 @@ impl Net {
         format!("http://10.0.0.{}:2380", host + 1)
     }
 
-    /// The same with a name, which has to be looked up.
+    /// The peer URL of a node with a host name, which needs a DNS lookup.
     pub(crate) fn named_peer_url(host: Host) -> String {
         format!("http://n{host}.test:2380")
     }
@@ -219,7 +219,7 @@ impl Net {
     async fn look_up(self: Arc<Net>, name: String) -> io::Result<Vec<SocketAddr>> {
         let lookups = self.state.lock().flaws.lookups;
         match lookups {
-            Lookups::Sound => sleep(DELAY_MIN).await,
+            Lookups::Healthy => sleep(DELAY_MIN).await,
             Lookups::Slow => sleep(LOOKUP_TIMEOUT).await,
             Lookups::Failing => return Err(io::Error::other("the name server has failed")),
         }
@@ -341,19 +341,19 @@ impl Net {
         self.break_silent();
     }
 
-    /// Gives a link a flaw, until [`Net::mend`].
+    /// Gives a link a flaw, until [`Net::repair`].
     pub(crate) fn impair(self: &Arc<Net>, link: Link, flaw: Flaw) {
         self.state.lock().flaws.links.insert(link, flaw);
         self.break_blocked(link);
     }
 
-    /// Changes how name servers answer, until [`Net::mend`].
+    /// Changes how name servers answer, until [`Net::repair`].
     pub(crate) fn set_lookups(&self, lookups: Lookups) {
         self.state.lock().flaws.lookups = lookups;
     }
 
     /// Ends all flaws.
-    pub(crate) fn mend(&self) {
+    pub(crate) fn repair(&self) {
         self.state.lock().flaws = Flaws::default();
         self.changed.notify_waiters();
     }
@@ -662,11 +662,13 @@ impl Carrier {
     }
 
     fn send(&mut self, frame: Result<Frame<Bytes>, Status>) {
-        let delay = match std::mem::replace(&mut self.is_first, false) {
-            true => Duration::ZERO,
-            // The end of a body arrives together with its last frame.
-            false if !matches!(&frame, Ok(frame) if frame.is_data()) => Duration::ZERO,
-            false => self.net.state.lock().delay(self.link),
+        let is_first = std::mem::take(&mut self.is_first);
+        // The end of a body arrives together with its last frame.
+        let is_end = !matches!(&frame, Ok(frame) if frame.is_data());
+        let delay = if is_first || is_end {
+            Duration::ZERO
+        } else {
+            self.net.state.lock().delay(self.link)
         };
         self.last = self.last.max(Instant::now() + delay);
         self.on_its_way.push_back((self.last, frame));

@@ -14,7 +14,7 @@ use tonic::body::Body;
 use tower::ServiceExt;
 
 use crate::{
-    clients::{Client, PATIENCE},
+    clients::{CLIENT_TIMEOUT, Client},
     net::CLIENTS,
 };
 
@@ -34,7 +34,7 @@ pub(crate) async fn run(mut client: Client, requests: Requests) {
             return;
         }
         let rewrite = draw(&mut client, &requests);
-        let answer = timeout(PATIENCE, send(&mut client, &rewrite)).await;
+        let answer = timeout(CLIENT_TIMEOUT, send(&mut client, &rewrite)).await;
         let answer = answer.ok().flatten().unwrap_or_default();
         let ending = match (answer["applied"].as_bool(), answer["revision"].as_u64()) {
             (Some(true), Some(revision)) => Ending::Wrote(revision),

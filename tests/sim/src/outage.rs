@@ -1,4 +1,4 @@
-//! The plan of an outage. A seed picks a majority of the voters that has sound disks and links, and puts faults everywhere else.
+//! The plan of an outage. A seed picks a majority of the voters that has healthy disks and links, and puts faults everywhere else.
 
 use std::time::Duration;
 
@@ -11,15 +11,16 @@ use crate::{
 
 /// The observers work for this long before the faults begin.
 pub(crate) const CALM: Duration = Duration::from_secs(2);
-/// The time in which a fault must be named.
+/// The duration of the faults, within which the status must report them.
 pub(crate) const LASTS: Duration = Duration::from_secs(15);
 
 /// The faults of a run. Members are numbered from the one that leads when they begin.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Outage {
     pub nodes: usize,
-    /// The sound majority. Empty if all members share the fault, which then must not cause an election.
-    pub sound: Vec<usize>,
+    /// The healthy majority. Empty if all members share the fault, which then must not cause an election.
+    #[serde(rename = "sound")]
+    pub healthy: Vec<usize>,
     pub faults: Vec<Partial>,
 }
 
@@ -59,7 +60,7 @@ impl Outage {
         }
         Outage {
             nodes,
-            sound: (0..nodes).filter(|node| !faulty.contains(node)).collect(),
+            healthy: (0..nodes).filter(|node| !faulty.contains(node)).collect(),
             faults,
         }
     }
@@ -73,7 +74,7 @@ impl Outage {
             0 | 1 => flawed(Flaw::Far {
                 ms: random.among(100..320),
             }),
-            2 => flawed(Flaw::Thin {
+            2 => flawed(Flaw::LowBandwidth {
                 bytes_per_s: random.among(500_000..3_000_000),
             }),
             3 => flawed(Flaw::DropsLarge),
@@ -81,13 +82,13 @@ impl Outage {
         };
         Outage {
             nodes,
-            sound: Vec::new(),
+            healthy: Vec::new(),
             faults,
         }
     }
 
     pub(crate) fn is_shared(&self) -> bool {
-        self.sound.is_empty()
+        self.healthy.is_empty()
     }
 
     pub(crate) fn is_down(&self, node: usize) -> bool {
@@ -95,9 +96,10 @@ impl Outage {
         faults.iter().any(|fault| self.faults.contains(&fault(node)))
     }
 
-    pub(crate) fn has_thin_link(&self) -> bool {
-        let is_thin = |fault: &Partial| matches!(fault, Partial::Flawed(_, Flaw::Thin { .. }));
-        self.faults.iter().any(is_thin)
+    pub(crate) fn has_low_bandwidth_link(&self) -> bool {
+        let is_low_bandwidth =
+            |fault: &Partial| matches!(fault, Partial::Flawed(_, Flaw::LowBandwidth { .. }));
+        self.faults.iter().any(is_low_bandwidth)
     }
 
     pub(crate) fn faults(&self) -> usize {
@@ -147,7 +149,7 @@ fn link_fault(random: &mut Random) -> impl Fn(Link) -> Partial + use<> {
         2 => Some(Flaw::Far {
             ms: random.among(100..1500),
         }),
-        3 => Some(Flaw::Thin {
+        3 => Some(Flaw::LowBandwidth {
             bytes_per_s: random.among(50_000..500_000),
         }),
         _ => None,

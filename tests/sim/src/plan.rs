@@ -171,7 +171,7 @@ pub(crate) enum Fault {
     },
     /// A new node joins, at first as a learner.
     Join {
-        /// Its number, which no other node has had.
+        /// The node's number, which no other node has had.
         node: usize,
     },
     /// A member is removed for good.
@@ -193,7 +193,7 @@ pub(crate) enum Fault {
         /// The change.
         change: Box<Fault>,
         /// What happens at each step.
-        blows: Vec<Blow>,
+        blows: Vec<LeaderCrash>,
     },
     /// Bits flip in the store of a node.
     Damage {
@@ -219,7 +219,7 @@ pub(crate) enum Fault {
 
 /// The crash of a leader that has stored an entry, and has no response to it yet.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Blow {
+pub(crate) struct LeaderCrash {
     /// Whether the entry reaches the followers.
     pub is_sent: bool,
     /// Downtime in milliseconds.
@@ -227,7 +227,7 @@ pub(crate) struct Blow {
 }
 
 impl Plan {
-    /// The same faults, with operators. They need the whole history, and write keys that a watcher of all keys would not expect.
+    /// Adds operators to the plan. They need the whole history, and write keys that a watcher of all keys would not expect.
     pub(crate) fn with_operators(mut self) -> Plan {
         self.load.operators = 3;
         self.load.compaction_ms_max = 0;
@@ -235,7 +235,7 @@ impl Plan {
         self
     }
 
-    /// The same cluster with the default timeouts, and an outage instead of the faults.
+    /// The seed's cluster with the default timeouts, and an outage instead of the scheduled faults.
     pub(crate) fn of_outage(seed: u64) -> Plan {
         let mut random = Random::of(seed, "outage");
         let mut plan = Plan::random(seed, Outage::RUN_S);
@@ -254,7 +254,7 @@ impl Plan {
             },
             has_names: true,
             diagnoses: true,
-            has_large_values: outage.has_thin_link(),
+            has_large_values: outage.has_low_bandwidth_link(),
             ..plan.cluster
         };
         // The observers write keys too, so no watcher can have all, and explain what tenants have done without a response.

@@ -13,8 +13,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     clients::{Client, History},
-    hand::Hand,
     host::{Machine, Machines},
+    injector::Injector,
     invariants::Invariants,
     net::{Host, Net},
     operators::{self, Requests},
@@ -81,7 +81,7 @@ pub(crate) struct Run {
     verdict: Arc<Verdict>,
     net: Arc<Net>,
     cluster: Machines,
-    /// No fault is aimed at it.
+    /// The standby's machine, which no fault targets.
     standby: Option<Machine>,
     history: History,
     rewrites: Requests,
@@ -143,7 +143,7 @@ impl Run {
             let enough = CancellationToken::new();
             let (mut watchers, seen) = self.watchers(&enough);
             let began = self.term().await;
-            self.rough_time().await;
+            self.run_with_faults().await;
             let ended = self.term().await;
             if self.plan.keeps_leader && ended != began {
                 self.verdict.violated(format!(
@@ -158,7 +158,7 @@ impl Run {
             enough.cancel();
             while watchers.join_next().await.is_some() {}
             looking.abort();
-            invariants.look(true).await;
+            invariants.check(true).await;
         }
         let history = std::mem::take(&mut *self.history.lock());
         (self.outcome(&history), history)
@@ -194,7 +194,7 @@ impl Run {
     }
 
     /// Runs the load and the faults.
-    async fn rough_time(&self) {
+    async fn run_with_faults(&self) {
         let begin = Instant::now();
         let mut clients = JoinSet::new();
         let enough = CancellationToken::new();
@@ -214,7 +214,7 @@ impl Run {
         let mut faults = JoinSet::new();
         for scheduled in &self.plan.faults {
             let at = begin + Duration::from_millis(scheduled.at_ms);
-            let run = self.hand();
+            let run = self.injector();
             let fault = scheduled.fault.clone();
             faults.spawn(async move {
                 sleep_until(at).await;
@@ -223,7 +223,7 @@ impl Run {
         }
         if let Some(outage) = self.plan.outage.clone() {
             let election = Duration::from_millis(self.plan.cluster.election_ms);
-            faults.spawn(outage.play(self.hand(), election));
+            faults.spawn(outage.play(self.injector(), election));
         }
         sleep_until(begin + Duration::from_secs(self.plan.duration_s)).await;
         // Faults that have begun last for their full duration.
@@ -244,8 +244,8 @@ impl Run {
         )
     }
 
-    fn hand(&self) -> Hand {
-        Hand {
+    fn injector(&self) -> Injector {
+        Injector {
             seed: self.plan.seed,
             trace: self.trace.clone(),
             verdict: self.verdict.clone(),

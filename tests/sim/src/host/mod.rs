@@ -53,7 +53,7 @@ pub(crate) type Machines = Arc<AsyncMutex<Vec<Machine>>>;
 
 /// A machine.
 pub(crate) struct Machine {
-    /// Its number.
+    /// The machine's number.
     pub host: Host,
     net: Arc<Net>,
     trace: Arc<Trace>,

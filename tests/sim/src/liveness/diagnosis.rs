@@ -17,11 +17,11 @@ use crate::{
 };
 
 const HOST: Host = CLIENTS + 701;
-/// As for the command line.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// Milder flaws do no harm, and may go unnamed.
+/// The status timeout, as in the command line client.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+/// Milder faults than these do no harm, and need not be reported.
 const FAR_MS_MIN: u64 = 220;
-const THIN_BYTES_PER_S_MAX: u64 = 300_000;
+const LOW_BANDWIDTH_BYTES_PER_S_MAX: u64 = 300_000;
 /// From this round trip on, a connection may not open in time, or an answer not arrive.
 const TOO_FAR_MS: u64 = 1_300;
 
@@ -54,14 +54,14 @@ impl Report {
     }
 }
 
-/// By host; `None` from one that does not answer.
+/// The report of each host; `None` if it does not answer.
 pub(super) async fn reports(net: &Arc<Net>, nodes: usize) -> Vec<Option<Report>> {
     let report = |host| async move {
         let request = http::Request::get("/v1/cluster").body(Body::empty()).ok()?;
         let response = net.client(HOST, host).oneshot(request).await.ok()?;
         serde_json::from_slice(&response.into_body().collect().await.ok()?.to_bytes()).ok()
     };
-    let asked = (0..nodes).map(|host| async move { timeout(ANSWER_WITHIN, report(host)).await.ok()? });
+    let asked = (0..nodes).map(|host| async move { timeout(STATUS_TIMEOUT, report(host)).await.ok()? });
     join_all(asked).await
 }
 
@@ -82,7 +82,7 @@ pub(super) async fn stays_empty(net: &Arc<Net>, nodes: usize, time: Duration) ->
     }
 }
 
-/// No member blames a sound one, and each sound one names every fault.
+/// Checks that no member blames a healthy one, and that each healthy member reports every fault.
 pub(super) fn judge(
     outage: &Outage,
     reports: &[Option<Report>],
@@ -96,9 +96,9 @@ pub(super) fn judge(
             report,
             ids: (0..outage.nodes).map(|node| report.id(host(node))).collect(),
         };
-        let is_outside = !outage.is_shared() && !outage.sound.contains(&node);
+        let is_outside = !outage.is_shared() && !outage.healthy.contains(&node);
         let judged = view
-            .blames_no_sound_member()
+            .blames_no_healthy_member()
             .and_then(|()| if is_outside { Ok(()) } else { view.names_all() });
         judged.map_err(|what| format!("the status of node {at} {what}: it finds {}", report.in_words()))?;
     }
@@ -113,11 +113,11 @@ struct View<'a> {
 }
 
 impl View<'_> {
-    fn blames_no_sound_member(&self) -> Result<(), String> {
+    fn blames_no_healthy_member(&self) -> Result<(), String> {
         for finding in &self.report.problems {
             if self
                 .outage
-                .sound
+                .healthy
                 .iter()
                 .any(|node| finding.culprits.contains(self.ids[*node]))
             {
@@ -127,7 +127,7 @@ impl View<'_> {
             let is_removed = |node: &usize| removed.ends_with(&format!("remove {}", self.ids[*node]));
             if (0..self.outage.nodes)
                 .filter(is_removed)
-                .any(|node| self.outage.is_shared() || self.outage.sound.contains(&node))
+                .any(|node| self.outage.is_shared() || self.outage.healthy.contains(&node))
             {
                 return Err("advises removing a sound member".to_owned());
             }
@@ -140,7 +140,10 @@ impl View<'_> {
             return Err(format!("does not name {fault:?}"));
         }
         let is_fatal = |fault: &Partial| {
-            let is_slowing = matches!(fault, Partial::Flawed(_, Flaw::Far { .. } | Flaw::Thin { .. }));
+            let is_slowing = matches!(
+                fault,
+                Partial::Flawed(_, Flaw::Far { .. } | Flaw::LowBandwidth { .. })
+            );
             !is_slowing && !matches!(fault, Partial::Lookups(_))
         };
         let has_spare = self.report.failure_tolerance > Some(0);
@@ -177,7 +180,7 @@ impl View<'_> {
 
     /// A probe stops at the first fault that it meets, so a link with several is named for one of them.
     fn names_link(&self, (from, to): Link) -> bool {
-        let is_sound = |node: usize| self.outage.is_shared() || self.outage.sound.contains(&node);
+        let is_healthy = |node: usize| self.outage.is_shared() || self.outage.healthy.contains(&node);
         let faults: Vec<Partial> = self
             .outage
             .faults
@@ -196,13 +199,18 @@ impl View<'_> {
             .collect();
         let is_harmful = |fault: &Partial| match fault {
             Partial::Flawed(_, Flaw::Far { .. }) => round_trip_ms >= FAR_MS_MIN,
-            Partial::Flawed(_, Flaw::Thin { bytes_per_s }) => *bytes_per_s <= THIN_BYTES_PER_S_MAX,
+            Partial::Flawed(_, Flaw::LowBandwidth { bytes_per_s }) => {
+                *bytes_per_s <= LOW_BANDWIDTH_BYTES_PER_S_MAX
+            }
             // Only the member that connects notices that, and it may not be possible to ask it.
-            Partial::Flawed((opener, _), Flaw::Closed) => is_sound(*opener) || self.has_evidence_of(*opener),
+            Partial::Flawed((opener, _), Flaw::Closed) => {
+                is_healthy(*opener) || self.has_evidence_of(*opener)
+            }
             _ => true,
         };
-        // Nobody in the majority can see a link between two others. Evidence is too large for a link that drops large packets.
-        let can_tell = |node| is_sound(node) && (!self.outage.is_shared() || self.has_evidence_of(node));
+        // No member of the majority can observe a link between two other members. Their evidence cannot cross a link that drops large
+        // packets.
+        let can_tell = |node| is_healthy(node) && (!self.outage.is_shared() || self.has_evidence_of(node));
         if !(can_tell(from) || can_tell(to)) || !faults.iter().any(is_harmful) {
             return true;
         }
@@ -235,8 +243,8 @@ fn is_between(fault: Partial, one: usize, other: usize) -> bool {
 fn codes(fault: Partial, round_trip_ms: u64) -> Vec<&'static str> {
     match fault {
         Partial::Flawed(_, Flaw::DropsLarge) => vec!["link-drops-large-packets"],
-        // Its queue makes the round trips long.
-        Partial::Flawed(_, Flaw::Thin { .. }) => vec!["link-thin", "link-slow"],
+        // Queueing on a low-bandwidth link also lengthens round trips.
+        Partial::Flawed(_, Flaw::LowBandwidth { .. }) => vec!["link-thin", "link-slow"],
         Partial::Flawed(_, Flaw::Far { .. }) if round_trip_ms < TOO_FAR_MS => vec!["link-slow"],
         Partial::Flawed(_, Flaw::Far { .. }) => [BROKEN, &["link-slow", "member-hangs"]].concat(),
         _ => BROKEN.to_vec(),

@@ -12,58 +12,59 @@ use tokio::time::{Instant, sleep};
 use self::observers::Observers;
 use crate::{
     flaws::Flaw,
-    hand::Hand,
     host::Ending,
+    injector::Injector,
     net::Host,
     outage::{CALM, LASTS, Outage, Partial},
 };
 
 impl Outage {
     /// Causes the faults, judges what the members do, and ends the faults.
-    pub(crate) async fn play(self, hand: Hand, election: Duration) {
-        let observers = Observers::start(&hand.net, self.nodes, self.has_thin_link()).await;
+    pub(crate) async fn play(self, injector: Injector, election: Duration) {
+        let observers = Observers::start(&injector.net, self.nodes, self.has_low_bandwidth_link()).await;
         let observers = match observers {
             Ok(observers) => observers,
-            Err(status) => return hand.verdict.violated(format!("without any fault: {status}")),
+            Err(status) => return injector.verdict.violated(format!("without any fault: {status}")),
         };
         sleep(CALM).await;
-        let leader = hand.leader().await.map_or(0, |(host, _)| host);
+        let leader = injector.leader().await.map_or(0, |(host, _)| host);
         let host = |node: usize| (leader + node) % self.nodes;
-        hand.trace
+        injector
+            .trace
             .say(format_args!("counting from node {leader}: {self:?}"));
-        if let Err(what) = diagnosis::stays_empty(&hand.net, self.nodes, Duration::ZERO).await {
-            hand.verdict.violated(format!("before any fault, {what}"));
+        if let Err(what) = diagnosis::stays_empty(&injector.net, self.nodes, Duration::ZERO).await {
+            injector.verdict.violated(format!("before any fault, {what}"));
         }
         let began = Instant::now();
         for fault in &self.faults {
-            fault.begin(&hand, &host).await;
+            fault.begin(&injector, &host).await;
         }
-        let lasting = self.wait_out(&hand, &host).await;
-        let (seen, reports) = tokio::join!(observers.finish(), diagnosis::reports(&hand.net, self.nodes));
+        let lasting = self.wait_out(&injector, &host).await;
+        let (seen, reports) = tokio::join!(observers.finish(), diagnosis::reports(&injector.net, self.nodes));
         if let Err(what) = diagnosis::judge(&lasting, &reports, &host) {
-            hand.verdict.violated(what);
+            injector.verdict.violated(what);
         }
         for node in 0..self.nodes {
             if let Err(what) = self.judge(node, &seen[host(node)], began, election) {
-                hand.verdict.violated(format!("node {} {what}", host(node)));
+                injector.verdict.violated(format!("node {} {what}", host(node)));
             }
         }
-        hand.trace.say(format_args!("the outage ends"));
-        hand.net.mend();
+        injector.trace.say(format_args!("the outage ends"));
+        injector.net.repair();
         for fault in &self.faults {
-            fault.end(&hand, &host).await;
+            fault.end(&injector, &host).await;
         }
         sleep(LASTS).await;
-        if let Err(what) = diagnosis::stays_empty(&hand.net, self.nodes, CALM).await {
-            hand.verdict.violated(format!("after the outage, {what}"));
+        if let Err(what) = diagnosis::stays_empty(&injector.net, self.nodes, CALM).await {
+            injector.verdict.violated(format!("after the outage, {what}"));
         }
     }
 
     /// Waits for the end, and returns the faults that have lasted. A simulated store also writes for a caller that waits for it, so its
     /// stall can be interrupted.
-    async fn wait_out(&self, hand: &Hand, host: &impl Fn(usize) -> Host) -> Outage {
+    async fn wait_out(&self, injector: &Injector, host: &impl Fn(usize) -> Host) -> Outage {
         let written = async || {
-            let cluster = hand.cluster.lock().await;
+            let cluster = injector.cluster.lock().await;
             let of = |node| Some(kv_store::internals::written(cluster[host(node)].node()?.store()).0);
             (0..self.nodes).map(of).collect::<Vec<_>>()
         };
@@ -93,11 +94,11 @@ impl Outage {
                 seen.serves(during, (3 * election).max(Duration::from_millis(11 * ms)))
             }
             _ if self.is_shared() => Ok(()),
-            // Its connections break, so nobody waits for the election timeout.
+            // A killed leader's connections break, so the followers do not wait for the election timeout.
             Some(Partial::Killed(0)) if self.faults.len() == 1 && self.nodes == 3 => {
                 seen.serves(during, election * 3 / 4)
             }
-            _ if self.sound.contains(&node) => seen.serves(during, 3 * election),
+            _ if self.healthy.contains(&node) => seen.serves(during, 3 * election),
             // The leader may change for three election timeouts, and a member that stores entries too late notices that after five.
             _ => seen.serves_or_refuses(during, election, 8 * election),
         }
@@ -105,32 +106,32 @@ impl Outage {
 }
 
 impl Partial {
-    async fn begin(self, hand: &Hand, host: &impl Fn(usize) -> Host) {
-        let mut cluster = hand.cluster.lock().await;
+    async fn begin(self, injector: &Injector, host: &impl Fn(usize) -> Host) {
+        let mut cluster = injector.cluster.lock().await;
         match self {
-            Partial::Flawed((from, to), flaw) => hand.net.impair((host(from), host(to)), flaw),
-            Partial::Cut((from, to)) => hand.net.cut(&[(host(from), host(to))]),
+            Partial::Flawed((from, to), flaw) => injector.net.impair((host(from), host(to)), flaw),
+            Partial::Cut((from, to)) => injector.net.cut(&[(host(from), host(to))]),
             Partial::Killed(node) => cluster[host(node)].crash(Ending::Process),
-            Partial::PoweredOff(node) => cluster[host(node)].crash(Ending::Power(hand.seed)),
+            Partial::PoweredOff(node) => cluster[host(node)].crash(Ending::Power(injector.seed)),
             Partial::Frozen(node) => {
-                hand.net.freeze(host(node));
+                injector.net.freeze(host(node));
                 cluster[host(node)].freeze_disk();
             }
             Partial::LogStalls(node) => cluster[host(node)].freeze_disk(),
             Partial::StoreStalls(node) => cluster[host(node)].stall_store(true),
-            Partial::Lookups(lookups) => hand.net.set_lookups(lookups),
+            Partial::Lookups(lookups) => injector.net.set_lookups(lookups),
         }
     }
 
-    async fn end(self, hand: &Hand, host: &impl Fn(usize) -> Host) {
-        let mut cluster = hand.cluster.lock().await;
+    async fn end(self, injector: &Injector, host: &impl Fn(usize) -> Host) {
+        let mut cluster = injector.cluster.lock().await;
         match self {
             Partial::Flawed(..) | Partial::Lookups(_) => {}
-            Partial::Cut((from, to)) => hand.net.heal(&[(host(from), host(to))]),
+            Partial::Cut((from, to)) => injector.net.heal(&[(host(from), host(to))]),
             Partial::Killed(node) | Partial::PoweredOff(node) => cluster[host(node)].start(),
             Partial::Frozen(node) => {
                 cluster[host(node)].thaw_disk();
-                hand.net.thaw(host(node));
+                injector.net.thaw(host(node));
             }
             Partial::LogStalls(node) => cluster[host(node)].thaw_disk(),
             Partial::StoreStalls(node) => cluster[host(node)].stall_store(false),

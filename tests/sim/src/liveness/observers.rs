@@ -23,16 +23,16 @@ use crate::{
     wire::call,
 };
 
-/// Their host.
+/// The host of the observers.
 const HOST: Host = CLIENTS + 700;
 const PREFIX: &str = "p/";
-/// More than one packet.
+/// Large enough to need several packets.
 const VALUE_BYTES: usize = 3000;
 const LARGE_VALUE_BYTES: usize = 1_000_000;
 const LARGE_PERIOD: Duration = Duration::from_secs(3);
-/// The shortest that there is.
+/// The minimum TTL of a lease.
 const TTL_S: u64 = 2;
-/// Above those of other clients.
+/// The first lease ID, above those of all other clients.
 const FIRST_LEASE: i64 = 700 << 32;
 
 pub(super) struct Observers {

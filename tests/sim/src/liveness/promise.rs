@@ -1,4 +1,4 @@
-//! What a member owes its clients during an outage.
+//! The availability that a member must provide to its clients during an outage.
 
 use std::{ops::Range, time::Duration};
 
@@ -7,7 +7,7 @@ use tokio::time::Instant;
 /// The time between two requests of a kind.
 pub(super) const PERIOD: Duration = Duration::from_millis(200);
 
-/// One request.
+/// The outcome of one request.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Sample {
     pub sent: Instant,
@@ -30,7 +30,7 @@ pub(super) struct Seen {
 }
 
 impl Seen {
-    /// For a member of the sound majority: no pause is longer than `pause_max`.
+    /// Checks a member of the healthy majority: no pause may exceed `pause_max`.
     pub(super) fn serves(&self, during: Range<Instant>, pause_max: Duration) -> Result<(), String> {
         for (kind, samples) in [("write", &self.writes), ("read", &self.reads)] {
             let pause = longest_pause(samples.iter().filter_map(success), &during);
@@ -45,7 +45,8 @@ impl Seen {
         self.has_no_silent_watch(during.end - pause_max)
     }
 
-    /// For any other member, which has to notice its fault within `noticed`. Writes count by themselves, because they may be all that fails.
+    /// Checks a member outside the healthy majority, which must notice its fault within `noticed`. Writes are checked separately, because
+    /// they may be all that fails.
     pub(super) fn serves_or_refuses(
         &self,
         during: Range<Instant>,

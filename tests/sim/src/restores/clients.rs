@@ -27,7 +27,7 @@ use crate::{
 
 /// The timeout of a write or a read. It is short, because a member without a leader would keep the client from the others.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
-/// As for the command line.
+/// The status timeout, as in the command line client.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between two rounds of reads.
 const READ_PAUSE: Duration = Duration::from_millis(250);

@@ -32,7 +32,7 @@ struct Status {
 pub(super) struct Forks {
     /// The hosts that must report a fork now.
     current: BTreeSet<Host>,
-    /// When that first applied to each host.
+    /// Since when each host has had to report a fork.
     since: BTreeMap<Host, Instant>,
     /// The correct findings.
     pub reported: BTreeMap<Host, Finding>,

@@ -14,7 +14,7 @@ use crate::{host::Disks, net::Host};
 /// How long a transfer of the leadership may take.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
 /// The time in which a node that was started has asked the others for their logs.
-const SURVEY: Duration = Duration::from_millis(100);
+const LOG_COMPARISON: Duration = Duration::from_millis(100);
 
 /// The additional delay of [`Incident::late`].
 const LATE: Duration = Duration::from_secs(2);
@@ -245,7 +245,7 @@ impl World {
     async fn start_after(&self, host: Host, delay: Duration) {
         sleep(delay).await;
         self.start(host);
-        sleep(SURVEY).await;
+        sleep(LOG_COMPARISON).await;
         if self.percent(25) {
             self.transfer_leadership(self.below(self.size.get())).await;
         }

@@ -13,11 +13,11 @@ pub(super) struct Ledger {
     acknowledged: BTreeSet<Write>,
     /// The number of injected faults that may have destroyed data.
     faults: u64,
-    /// The first write that was sent after the latest of them.
+    /// The first write that was sent after the latest fault.
     first_after_fault: Write,
-    /// What some machine knew to be committed right after it.
+    /// The writes that some machine knew to be committed right after the latest fault.
     committed: BTreeSet<Write>,
-    /// What some machine held at that time, including the ends of the logs.
+    /// The writes that some machine held right after the latest fault, including uncommitted log entries.
     held: BTreeSet<Write>,
     /// What every linearizable read must return, unless `may_lose`.
     expected: BTreeSet<Write>,

@@ -87,7 +87,7 @@ pub(crate) async fn play(seed: u64, files: &Path, shown: bool) -> Outcome {
         world.verdict.violated(what);
     }
     let outcome = world.outcome();
-    // As with the runtime: the process is about to end.
+    // Skip the slow teardown, because the process is about to exit.
     std::mem::forget(world);
     outcome
 }

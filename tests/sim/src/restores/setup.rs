@@ -1,4 +1,4 @@
-//! What a seed chooses in advance, and the flags that follow from it.
+//! The cluster setup that a seed chooses, and the resulting node flags.
 
 use crate::{
     net::{Host, Net, Weather},
@@ -8,7 +8,7 @@ use crate::{
 
 #[derive(Debug)]
 pub(super) struct Setup {
-    /// Its `nodes` are the founders. The other voters join later, so that images from a smaller cluster exist.
+    /// `cluster.nodes` counts the founders. The other voters join later, so that images from a smaller cluster exist.
     pub cluster: ClusterSettings,
     pub voters: usize,
     /// Whether the nodes use `--join` instead of `--initial-cluster`.

@@ -28,7 +28,7 @@ fn a_leader_that_accepts_no_connections_hands_over() {
         })
         .await;
         assert_eq!(follower.get("key").await.unwrap(), "value");
-        cluster.net.mend();
+        cluster.net.repair();
         stop_all(nodes).await;
     });
 }

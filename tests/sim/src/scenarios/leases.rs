@@ -93,7 +93,7 @@ impl Up {
     }
 }
 
-/// As in etcd, because no client could renew its lease while there was no leader.
+/// etcd behaves the same way, because no client could renew its lease while there was no leader.
 #[test]
 fn a_new_leader_gives_leases_their_full_time_again_and_ends_them_after_it() {
     simulate(async |world| {

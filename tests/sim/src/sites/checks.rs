@@ -1,4 +1,4 @@
-//! The promises that hold whatever the operator does.
+//! Checks of the guarantees that hold whatever the operator does.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ impl World {
         }
     }
 
-    /// Waits until production's status calls a new write safe, and until the default restore has it. Needs peace. Returns its revision.
+    /// Waits until production's status calls a new write safe, and until the default restore has it. Faults must be paused. Returns its revision.
     pub(super) async fn check_archive(&self) -> Checked<i64> {
         let safe = self.archived().await?;
         let read = async || {

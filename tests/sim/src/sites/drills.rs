@@ -1,4 +1,5 @@
-//! What happens to production, and what the operator does about it. Faults go on, except where a promise depends on their absence.
+//! Drills: incidents in production, and the operator's response to each. Background faults continue, except where a guarantee depends on
+//! their absence.
 
 use std::time::Duration;
 
@@ -26,22 +27,22 @@ const SLOW_LINK: Condition = Condition {
     conflicts_once: false,
 };
 
-/// A seed begins with the one at its remainder in [`Drill::ALL`].
+/// An incident and the operator's response. A run begins with the drill in [`Drill::ALL`] at its seed modulo their number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Drill {
     /// A planned promotion, which may be early, repeated or interrupted.
     Switchover,
-    /// There and back without faults, while leases and roles change.
+    /// A switchover and a switchback without faults, while leases and roles change.
     BusySwitchover,
     /// The primary is lost or cut off, and the standby is promoted by force.
     Disaster,
-    /// The same a moment after a switchover, to a cluster with the ID of an earlier one.
+    /// A disaster right after a switchover to a cluster that reuses the ID of an earlier one.
     DisasterAfterSwitchover,
-    /// The same while the standby has to fetch a large backup over a slow link.
+    /// A disaster while the standby has to fetch a large backup over a slow link.
     DisasterOverSlowLink,
-    /// The same while the standby has applied half of a backup.
+    /// A disaster while the standby has applied half of a backup.
     DisasterWhileSeeding,
-    /// The same while the standby lacks the key of the archive.
+    /// A disaster while the standby lacks the key of the archive.
     DisasterWithoutKey,
     /// The standby is lost after it has fenced the primary.
     Rescue,
@@ -87,7 +88,7 @@ impl Drill {
         Drill::ClockStep,
     ];
 
-    /// What the standby of a run follows that begins with it, if that matters.
+    /// Whether the standby must follow the archive in a run that begins with this drill; `None` if either source will do.
     pub(super) fn follows_archive(self) -> Option<bool> {
         match self {
             Drill::DisasterAfterSwitchover | Drill::DisasterOverSlowLink | Drill::DisasterWithoutKey => {
@@ -145,7 +146,7 @@ impl World {
         self.finish_promotion().await.map(drop)
     }
 
-    /// A promotion that must succeed, after which the old primary follows. Needs peace.
+    /// A promotion that must succeed, after which the old primary follows. Faults must be paused.
     async fn calm_switchover(&self) -> Checked {
         // A request that has met an earlier fault may still hang.
         self.archived().await?;
@@ -168,7 +169,7 @@ impl World {
     }
 
     async fn busy_switchover(&self) -> Checked {
-        let _peace = self.peace.write().await;
+        let _faults_paused = self.fault_lock.write().await;
         self.pair_up().await;
         for _ in 0..2 {
             self.catch_up(self.standby()).await?;
@@ -190,7 +191,7 @@ impl World {
         }
     }
 
-    /// Kills production, and promotes the standby by force, which must take all that the archive has. Needs peace.
+    /// Kills production, and promotes the standby by force, which must take all that the archive has. Faults must be paused.
     async fn lose_primary(&self) -> Checked {
         let timeline = self
             .primary()
@@ -233,7 +234,7 @@ impl World {
     }
 
     async fn disaster_after_switchover(&self) -> Checked {
-        let _peace = self.peace.write().await;
+        let _faults_paused = self.fault_lock.write().await;
         self.pair_up().await;
         self.calm_switchover().await?;
         self.calm_switchover().await?;
@@ -260,7 +261,7 @@ impl World {
     }
 
     async fn disaster_over_slow_link(&self) -> Checked {
-        let _peace = self.peace.write().await;
+        let _faults_paused = self.fault_lock.write().await;
         self.leave_gap(75).await?;
         self.check_archive().await?;
         let site = self.standby().number;
@@ -272,7 +273,7 @@ impl World {
     }
 
     async fn disaster_while_seeding(&self) -> Checked {
-        let _peace = self.peace.write().await;
+        let _faults_paused = self.fault_lock.write().await;
         let before = self.leave_gap(20).await?;
         let standby = self.standby();
         standby.start();
@@ -351,7 +352,7 @@ impl World {
         self.must_force(primary, 0).await?;
         self.pause(5_000..8_000).await;
         self.objects.conditions.lock()[primary.number].latency_ms = 0;
-        // It still has the request for its promotion.
+        // The standby's promotion is still pending.
         standby.start();
         self.pause(5_000..25_000).await;
         Ok(())
@@ -360,14 +361,14 @@ impl World {
     async fn empty_disks(&self) -> Checked {
         let primary = self.primary();
         let standby = self.standby();
-        let peace = self.peace.write().await;
+        let faults_paused = self.fault_lock.write().await;
         let copied = self.catch_up(standby).await?;
         let safe = self.check_archive().await?;
         self.may_lose_objects.set(false);
         primary.wipe();
         primary.is_outcast.set(true);
         standby.kill();
-        drop(peace);
+        drop(faults_paused);
         primary.set_flags(&self.archive_flags());
         primary.start();
         until("a write", async || self.write_key(primary).await).await?;
@@ -385,7 +386,7 @@ impl World {
     }
 
     async fn restore_twice(&self) -> Checked {
-        let peace = self.peace.write().await;
+        let faults_paused = self.fault_lock.write().await;
         self.restart(self.primary(), &self.archive_flags()).await;
         self.catch_up(self.standby()).await?;
         self.check_archive().await?;
@@ -394,7 +395,7 @@ impl World {
         self.may_lose_objects.set(false);
         self.restore_production(last).await?;
         self.standby().is_outcast.set(true);
-        drop(peace);
+        drop(faults_paused);
         if self.percent(40) {
             let safe = self.archived().await?;
             self.primary().kill();
@@ -413,7 +414,7 @@ impl World {
             sleep(Duration::from_secs(2)).await;
             (has_it || site.status().standby?.error.is_some()).then_some(())
         };
-        let _peace = self.peace.write().await;
+        let _faults_paused = self.fault_lock.write().await;
         // An error of an earlier fault must not count.
         sleep(Duration::from_secs(35)).await;
         within(NOTICED_WITHIN, is_honest)
@@ -423,7 +424,7 @@ impl World {
 
     async fn practice_restore(&self) -> Checked {
         let spare = &self.sites[SPARE];
-        let peace = self.peace.write().await;
+        let faults_paused = self.fault_lock.write().await;
         // A standby that has not chosen its source yet could take the restored cluster.
         self.catch_up(self.standby()).await?;
         self.check_archive().await?;
@@ -446,9 +447,9 @@ impl World {
         });
         spare.start();
         self.may_lose_objects.set(false);
-        drop(peace);
+        drop(faults_paused);
         self.pause(30_000..60_000).await;
-        let _peace = self.peace.write().await;
+        let _faults_paused = self.fault_lock.write().await;
         let safe = self.archived().await?;
         let is_safe = async || match self.read_archive(None, Point::Newest).await {
             Err(ArchiveError::NoPoint(why)) if why.contains("--timeline") => Some(()),
@@ -468,7 +469,7 @@ impl World {
             .archive
             .and_then(|archive| archive.timeline);
         spare.kill();
-        // Its last uploads may still be on their way.
+        // The stopped cluster's last uploads may still be in flight.
         sleep(Duration::from_secs(20)).await;
         for number in self
             .archive
@@ -530,7 +531,7 @@ impl World {
     }
 
     async fn lost_objects(&self) -> Checked {
-        let _peace = self.peace.write().await;
+        let _faults_paused = self.fault_lock.write().await;
         let site = self.production.get();
         self.check_archive().await?;
         self.objects.conditions.lock()[site].conflicts_once = true;
@@ -560,7 +561,7 @@ impl World {
     }
 
     async fn slow_upload(&self) -> Checked {
-        let _peace = self.peace.write().await;
+        let _faults_paused = self.fault_lock.write().await;
         self.fill("ballast/", 75, 8).await;
         self.archived().await?;
         let site = self.production.get();
@@ -576,7 +577,7 @@ impl World {
     }
 
     async fn clock_step(&self) -> Checked {
-        let _peace = self.peace.write().await;
+        let _faults_paused = self.fault_lock.write().await;
         self.may_compact.set(false);
         self.check_archive().await?;
         let primary = self.primary();

@@ -1,4 +1,4 @@
-//! Faults that come and go by themselves, whatever the operator is doing.
+//! Transient background faults, which occur whatever the operator is doing.
 
 use std::time::Duration;
 
@@ -23,11 +23,11 @@ fn id_of(node: &Node, host: Host) -> Option<u64> {
 }
 
 impl World {
-    /// One fault after the other.
+    /// Injects one fault after another, forever.
     pub(super) async fn strike(&self) {
         loop {
             self.pause(2_000..25_000).await;
-            let _no_peace = self.peace.read().await;
+            let _fault_running = self.fault_lock.read().await;
             self.faults.set(self.faults.get() + 1);
             let site = &self.sites[self.among(0..5) as usize % SITES];
             let at = self.among(0..site.founders() as u64) as usize;
@@ -56,7 +56,7 @@ impl World {
                 11 => self.cut_one_way(site.hosts()[at]).await,
                 12 => self.hand_over(site).await,
                 13..=15 => self.change_members(site).await,
-                _ => self.trouble_store(site).await,
+                _ => self.impair_store(site).await,
             }
         }
     }
@@ -226,29 +226,29 @@ impl World {
         }
     }
 
-    async fn trouble_store(&self, site: &Site) {
-        let sound = Condition::default();
+    async fn impair_store(&self, site: &Site) {
+        let healthy = Condition::default();
         let condition = *self.random.borrow_mut().pick(&[
             Condition {
                 failing_percent: 100,
-                ..sound
+                ..healthy
             },
             Condition {
                 failing_percent: 15,
-                ..sound
+                ..healthy
             },
             Condition {
                 failing_percent: 30,
-                ..sound
+                ..healthy
             },
             Condition {
                 hanging_percent: 10,
-                ..sound
+                ..healthy
             },
             Condition {
                 latency_ms: 800,
                 bytes_per_s: 50_000,
-                ..sound
+                ..healthy
             },
         ]);
         self.trace.say(format_args!(
@@ -257,6 +257,6 @@ impl World {
         ));
         self.objects.conditions.lock()[site.number] = condition;
         self.last().await;
-        self.objects.conditions.lock()[site.number] = sound;
+        self.objects.conditions.lock()[site.number] = healthy;
     }
 }

@@ -1,4 +1,4 @@
-//! What production has acknowledged, and what a cluster or a restore has.
+//! Records the writes that production has acknowledged, and compares them with the contents of a cluster or a restore.
 
 use std::collections::{BTreeMap, BTreeSet};
 

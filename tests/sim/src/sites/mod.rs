@@ -72,8 +72,8 @@ struct World {
     production: Cell<usize>,
     /// Whether production has said "Promoted", or was started as a primary, and nobody has asked another cluster to take over since.
     must_stay_writable: Cell<bool>,
-    /// Each fault holds it for reading, and a step that needs peace for writing.
-    peace: RwLock<()>,
+    /// Each fault holds a read lock. A step takes the write lock to pause all faults.
+    fault_lock: RwLock<()>,
     /// Objects vanish only while a primary could notice.
     may_lose_objects: Cell<bool>,
     may_compact: Cell<bool>,
@@ -110,7 +110,7 @@ pub(crate) async fn play(seed: u64, files: &Path, shown: bool) -> Outcome {
         violations: world.verdict.all(),
         ..Outcome::default()
     };
-    // As with the runtime: the process is about to end.
+    // Skip the slow teardown, because the process is about to exit.
     std::mem::forget(world);
     outcome
 }
@@ -163,7 +163,7 @@ impl World {
             ledger: RefCell::default(),
             production: Cell::new(0),
             must_stay_writable: Cell::new(true),
-            peace: RwLock::new(()),
+            fault_lock: RwLock::new(()),
             may_lose_objects: Cell::new(true),
             may_compact: Cell::new(true),
             is_busy: Cell::new(false),
@@ -192,7 +192,7 @@ impl World {
                 .map_err(|what| format!("after {drill:?}: {what}"))?;
             drill = *self.random.borrow_mut().pick(&Drill::ALL);
         }
-        let _peace = self.peace.write().await;
+        let _faults_paused = self.fault_lock.write().await;
         self.check_end()
             .await
             .map_err(|what| format!("in the end: {what}"))

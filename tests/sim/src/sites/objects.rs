@@ -1,5 +1,5 @@
-//! An object store that does what those of the providers are documented to do: it fails, throttles, is slow, loses answers, executes
-//! requests late, and reports conflicts that are none.
+//! A simulated object store with the faults that providers document: errors, throttling, delays, lost responses, late execution and
+//! spurious conflicts.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -25,7 +25,7 @@ const PIECE_BYTES: usize = 8 << 10;
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Condition {
     pub latency_ms: u64,
-    /// Of each request; 0 for no limit.
+    /// The bandwidth of each request; 0 for no limit.
     pub bytes_per_s: u64,
     /// Requests that go wrong in some way.
     pub failing_percent: u64,

@@ -1,4 +1,4 @@
-//! The steps of the manual.
+//! The operator's procedures, as the manual describes them.
 
 use std::{fs::File, time::Duration};
 
@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep};
 use super::{Checked, SPARE, URL, World, ledger::Contents, site::Site};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// For anything that must happen. Faults come and go meanwhile.
-pub(super) const PATIENCE: Duration = Duration::from_secs(400);
+/// Timeout for any step that must succeed. It is long, because faults continue meanwhile.
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(400);
 
 /// Waits until `probe` has a result.
 pub(super) async fn within<T>(time: Duration, probe: impl AsyncFn() -> Option<T>) -> Option<T> {
@@ -29,7 +29,7 @@ pub(super) async fn within<T>(time: Duration, probe: impl AsyncFn() -> Option<T>
 }
 
 pub(super) async fn until<T>(what: &str, probe: impl AsyncFn() -> Option<T>) -> Checked<T> {
-    within(PATIENCE, probe)
+    within(STEP_TIMEOUT, probe)
         .await
         .ok_or_else(|| format!("this does not happen: {what}"))
 }
@@ -74,7 +74,7 @@ impl World {
         site.start();
     }
 
-    /// With empty disks.
+    /// Starts a site as a standby, with empty disks.
     pub(super) fn start_standby(&self, site: &Site) {
         self.trace
             .say(format_args!("site {} starts as a new standby", site.number));
@@ -264,10 +264,10 @@ impl World {
         self.primary().start();
         // "If the promotion fails": the command is run again.
         if !self.must_stay_writable.get() {
-            let _peace = self.peace.write().await;
+            let _faults_paused = self.fault_lock.write().await;
             self.standby().start();
             self.await_promotion(self.standby()).await?;
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + STEP_TIMEOUT;
             while !self.promote().await? {
                 if Instant::now() > deadline {
                     return Err(format!(

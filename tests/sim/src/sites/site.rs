@@ -120,13 +120,13 @@ impl Site {
         }
     }
 
-    /// For `--standby-of`.
+    /// The site's client URLs, as a value for `--standby-of`.
     pub(super) fn client_urls(&self) -> String {
         let urls: Vec<String> = self.hosts().into_iter().map(Net::client_url).collect();
         urls.join(",")
     }
 
-    /// They apply from the next start of each node.
+    /// Sets the flags of all nodes, from their next start on.
     pub(super) fn set_flags(&self, flags: &str) {
         for machines in [&self.machines, &self.reserve] {
             machines

@@ -31,7 +31,7 @@ fn run_with(seed: u64, seconds: u64, more: &[&str]) -> Outcome {
     serde_json::from_slice(&output.stdout).expect("it prints the outcome")
 }
 
-/// Otherwise failures could not be reproduced.
+/// Failures can only be reproduced if runs are deterministic.
 #[test]
 fn the_same_seed_gives_the_same_trace() {
     for seed in [2, 8] {
@@ -125,9 +125,9 @@ fn a_busy_machine_keeps_its_leader() {
 }
 
 #[test]
-fn a_sound_majority_serves_while_faults_last() {
+fn a_healthy_majority_serves_while_faults_last() {
     // In 114, a renewal waits for a quorum for longer than its lease has left. In 210, the leader has a slow link and a broken one.
-    // In 48, each probe of a thin link takes seconds.
+    // In 48, each probe of a low-bandwidth link takes seconds.
     for seed in (0..6).chain([48, 114, 210]) {
         let outcome = run_with(seed, 0, &["--outage"]);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");

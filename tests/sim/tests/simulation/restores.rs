@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, ops::Range};
 
 use crate::run_with;
 
-/// Together they reach all cases. Any change in the timing of a run changes what happens with its seed, and then further seeds run.
+/// Seeds that together reach all cases. Any change in timing changes what a seed does, and then further seeds run.
 const SEEDS: [u64; 2] = [7, 29];
 const FURTHER_SEEDS: Range<u64> = 100..160;
 

@@ -1,4 +1,4 @@
-//! Causes the faults of a plan.
+//! Injects the faults of a plan.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,7 +10,7 @@ use crate::{
     clients::History,
     host::{Ending, Machine, Machines},
     net::{Host, Net},
-    plan::{Blow, Fault},
+    plan::{Fault, LeaderCrash},
     random::Random,
     trace::Trace,
     verdict::Verdict,
@@ -26,8 +26,8 @@ const STORED: Duration = Duration::from_millis(15);
 /// Enough time for a node to start, and to ask the others about its disk.
 const NOTICED: Duration = Duration::from_secs(5);
 
-/// Causes the faults.
-pub(crate) struct Hand {
+/// Injects faults into the machines and the network.
+pub(crate) struct Injector {
     pub seed: u64,
     pub trace: Arc<Trace>,
     pub verdict: Arc<Verdict>,
@@ -37,7 +37,7 @@ pub(crate) struct Hand {
     pub serving: Arc<Mutex<Vec<Host>>>,
 }
 
-impl Hand {
+impl Injector {
     /// Causes a fault, and returns when it is over.
     pub(crate) async fn strike(&self, fault: Fault) {
         self.trace.say(format_args!("fault: {fault:?}"));
@@ -142,7 +142,7 @@ impl Hand {
         self.net.heal(links);
     }
 
-    async fn crash_at_steps(&self, blows: &[Blow]) {
+    async fn crash_at_steps(&self, blows: &[LeaderCrash]) {
         let Some((_, leader)) = self.leader().await else {
             return;
         };
@@ -164,7 +164,7 @@ impl Hand {
             self.net.cut(&links);
             sleep(STORED).await;
             self.cluster.lock().await[leader].crash(Ending::Process);
-            // What was held up must not arrive after the crash.
+            // Delayed messages must not arrive after the crash.
             sleep(STORED).await;
             self.net.heal(&links);
             self.crash(&[leader], Ending::Process, Duration::from_millis(blow.for_ms))
