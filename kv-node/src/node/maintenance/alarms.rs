@@ -54,6 +54,11 @@ pub(crate) async fn run(node: Node) {
         let Some(change) = due(&alarms, own, leads, node.is_out_of_space()) else {
             continue;
         };
+        assert!(leads || !change.raise, "only the leader raises alarms");
+        assert!(
+            change.alarm.by_itself,
+            "an administrator's alarm is never changed automatically"
+        );
         let deadline = Instant::now() + node.limits().request_timeout;
         match node.propose(Command::Alarm(change), deadline).await {
             Ok(_) if change.raise => tracing::error!("out of space: rejecting writes"),

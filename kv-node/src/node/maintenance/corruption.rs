@@ -182,6 +182,12 @@ async fn check(node: &Node, client: &ControlClient) {
             return tracing::debug!("could not compare this member with any other member");
         };
         let Compared { revision, hashes, .. } = &compared;
+        assert!(hashes.len() > 1, "a comparison includes another member");
+        assert_eq!(
+            hashes[0].0,
+            node.identity().member_id,
+            "this node's hash comes first"
+        );
         let differing = differing(hashes);
         for member_id in &differing {
             raise(node, *member_id, *revision, hashes).await;

@@ -97,6 +97,7 @@ impl Leader<'_> {
             let is_large = bytes_of(part) > self.entry_bytes_max && self.node.may_amend();
             planted!("large-revision-stops-standby" if is_large => return Err(ReplicationError::Unreadable));
             if is_large {
+                assert_eq!(first, last, "only a single revision may exceed the entry size");
                 self.copy_large(part, authors, last <= compacted).await?;
             } else if self.is_beyond_any_entry(part) {
                 // The cause may only be an unresponsive member whose release is unknown, so the caller retries.

@@ -191,6 +191,20 @@ impl Driver<'_> {
         view: &View,
         replicator: Option<&mut Replicator<'_>>,
     ) -> Result<Option<Event>, ReplicationError> {
+        if matches!(action, Action::Promote | Action::Force(_)) {
+            assert!(
+                view.promotion.is_some(),
+                "a promotion is requested through the log"
+            );
+            assert!(!view.is_unused, "an empty standby is never promoted");
+        }
+        if matches!(action, Action::Force(_)) {
+            assert_eq!(
+                view.promotion,
+                Some(Promotion::Forced),
+                "only a forced promotion may lose writes"
+            );
+        }
         let leader = self.leader;
         match (action, replicator) {
             (Action::BecomeStandby, _) => {
