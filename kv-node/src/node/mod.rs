@@ -532,13 +532,7 @@ impl Node {
     /// The conditions for being ready.
     pub fn checks(&self) -> Vec<Check> {
         let status = self.status();
-        let metrics = self.inner.raft.metrics();
-        let running = metrics
-            .borrow_watched()
-            .running_state
-            .as_ref()
-            .err()
-            .map(ToString::to_string);
+        let running = self.raft_failure();
         let log = self.inner.wal.stats();
         let stalled = log
             .stalled_for
@@ -567,21 +561,12 @@ impl Node {
 
     /// Resolves when the node can no longer run, with the reason.
     pub async fn failed(&self) -> String {
-        let metrics = self.inner.raft.metrics();
-        let fatal = || {
-            metrics
-                .borrow_watched()
-                .running_state
-                .as_ref()
-                .err()
-                .map(ToString::to_string)
-        };
         // Unlike Raft's metrics, the roles do not change with each entry. Their channel closes when Raft stops.
         let mut roles = Roles::of(&self.inner.raft);
         let mut refused = self.inner.refused.subscribe();
         let mut store_check = tokio::time::interval(STORE_CHECK_INTERVAL);
         loop {
-            if let Some(why) = fatal() {
+            if let Some(why) = self.raft_failure() {
                 return why;
             }
             match &*refused.borrow_and_update() {
@@ -591,7 +576,7 @@ impl Node {
             }
             tokio::select! {
                 changed = roles.changed() => if changed.is_err() {
-                    return fatal().unwrap_or_else(|| "raft has stopped".to_owned());
+                    return self.raft_failure().unwrap_or_else(|| "raft has stopped".to_owned());
                 },
                 _ = refused.changed() => {}
                 _ = store_check.tick() => if let Some(why) = self.storage_failure() {
@@ -599,6 +584,13 @@ impl Node {
                 },
             }
         }
+    }
+
+    /// The fatal error that has stopped Raft, if any.
+    fn raft_failure(&self) -> Option<String> {
+        let metrics = self.inner.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.running_state.as_ref().err().map(ToString::to_string)
     }
 
     /// Why the store or the log has to be opened again.
