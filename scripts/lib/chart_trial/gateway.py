@@ -1,16 +1,12 @@
 """A client of the JSON gateway, at a service or a pod."""
 
 import ssl
-from base64 import b64encode
+from dataclasses import replace
 
 from launcher.client import Client, Response
 
 PORT = 2379
 CALL_SECONDS_MAX = 10
-
-
-def encoded(text: str) -> str:
-    return b64encode(text.encode()).decode()
 
 
 class Gateway:
@@ -19,6 +15,7 @@ class Gateway:
     def __init__(self, host: str, tls: ssl.SSLContext | None, password: str | None) -> None:
         """With a password, it logs in as root."""
         self.host = host
+        self.name = host.partition(".")[0]
         self._tls = tls
         self._password = password
         self._token: str | None = None
@@ -28,7 +25,7 @@ class Gateway:
         if self._password and not self._token:
             response = self._send("POST", "/v3/auth/authenticate", {"name": "root", "password": self._password})
             if not response.is_ok:
-                return response
+                return replace(response, is_failed_login=True)
             self._token = response.json()["token"]
         return None
 

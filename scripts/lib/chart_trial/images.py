@@ -2,10 +2,15 @@
 
 import hashlib
 import shutil
-import subprocess
 from pathlib import Path
 
-from launcher.processes import ROOT, Failure, output_of, say, temporary_folder
+from launcher.processes import (
+    ROOT,
+    output_of,
+    printed_by,
+    say,
+    temporary_folder,
+)
 
 EARLIER_RELEASE = "0.1.3"
 REPOSITORY = "quorate-chart-trial"
@@ -14,7 +19,7 @@ REPOSITORY = "quorate-chart-trial"
 def export_earlier(folder: Path) -> Path:
     """Writes its Dockerfile and its chart to a folder, and returns the chart."""
     export = 'set -o pipefail; . scripts/lib-cluster.sh; git archive "$(revision_of "$1")" Dockerfile deploy | tar -x -C "$2"'
-    _printed(["bash", "-c", export, "bash", EARLIER_RELEASE, folder])
+    printed_by(["bash", "-c", export, "bash", EARLIER_RELEASE, folder], ROOT)
     return folder / "deploy/helm/quorate"
 
 
@@ -27,7 +32,7 @@ def build(tag: str, tree: Path, program: Path) -> None:
     say(f"building the image {name}")
     if output_of(["docker", "images", "--quiet", name]):
         output_of(["docker", "rmi", name])
-    base = _printed([ROOT / "scripts/base-images", "for", program])
+    base = printed_by([ROOT / "scripts/base-images", "for", program], ROOT)
     with temporary_folder("image") as context:
         # That of the earlier release has no argument for its base.
         (context / "Dockerfile").write_text(dockerfile.replace("FROM debian:bookworm-slim", f"FROM {base}"))
@@ -36,11 +41,3 @@ def build(tag: str, tree: Path, program: Path) -> None:
         arguments = [f"--build-arg={argument}" for argument in [f"BUILDER={base}", f"RUNTIME={base}", f"PREBUILT={REPOSITORY}"]]
         output_of(["docker", "build", "--force-rm", "--network=none", f"--tag={name}", f"--label={label}", *arguments, context])
     output_of(["docker", "image", "prune", "--force", f"--filter=label=quorate-builder={REPOSITORY}"])
-
-
-def _printed(command: list[str | Path]) -> str:
-    """Runs a script that prints its own progress and errors."""
-    done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
-    if done.returncode != 0:
-        raise Failure(f"{' '.join(map(str, command))} failed")
-    return done.stdout.strip()

@@ -9,7 +9,7 @@ from typing import Any
 
 from kube.manifests import CHART
 from launcher.client import Response
-from launcher.processes import Stuck, say
+from launcher.processes import say
 
 from .gateway import PORT, Gateway
 from .images import REPOSITORY
@@ -90,17 +90,13 @@ class Release:
 
     def wait_for(self, what: str, ask: Callable[[], Response], is_true: Callable[[Any], object] = bool) -> Any:
         """Asks until the answer meets a condition, and returns it."""
-        responses: list[Response] = []
-
-        def is_met() -> bool:
-            responses[:] = [ask()]
-            return responses[0].is_ok and bool(is_true(responses[0].json()))
-
-        try:
-            self._namespace.processes.wait_until(what, is_met, POLL_SECONDS)
-        except Stuck as stuck:
-            raise Stuck(f"{stuck}; the last response was {responses[0].status} {responses[0].text[:3000]}") from None
-        return responses[0].json()
+        return self._namespace.processes.poll(
+            what,
+            ask,
+            lambda response: response.is_ok and is_true(response.json()),
+            POLL_SECONDS,
+            explain=lambda response: f"; the last response was {response.status} {response.text[:3000]}",
+        ).json()
 
     def wait_for_status(self, field: str, what: str, is_true: Callable[[Any], object]) -> Any:
         service = self.service()

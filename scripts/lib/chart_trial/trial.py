@@ -7,9 +7,9 @@ from functools import partial
 
 from kube.logs import KEPT_LOGS
 from launcher import binaries
+from launcher.history import History
 from launcher.processes import Failure, say
 
-from .history import History
 from .load import Load
 from .namespace import Namespace
 from .network import Family
@@ -102,7 +102,10 @@ class Trial:
     def check_history(self, clusters: int = 1) -> None:
         if len(self.history.cluster_ids) != clusters:
             raise Failure(f"expected {clusters} cluster ID(s), but the responses had {sorted(self.history.cluster_ids)}")
-        self.history.check(binaries.quorate(), self._results / f"history-{self.history.prefix}", self.has_older_release)
+        folder = self._results / f"history-{self.history.prefix}"
+        # Web apps write to the store too, and a restore skips revisions.
+        if self.history.check(binaries.quorate(), folder, has_other_writers=True, has_older_release=self.has_older_release) != 0:
+            raise Failure(f"the checkers do not accept the history:\n{(folder / 'checks.txt').read_text()}")
         self._writes += len(self.history.acknowledged)
 
     def begin_history(self, prefix: str) -> None:

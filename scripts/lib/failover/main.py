@@ -17,7 +17,7 @@ from launcher.processes import Failure, exit_on_signals, say, temporary_processe
 from . import plan
 from .commands import Commands
 from .ledger import Ledger
-from .pair import Pair
+from .pair import DRILLS, Pair
 
 SOURCES = ["cluster", "archive"]
 
@@ -65,7 +65,7 @@ def main(description: str) -> int:
 def _parse(description: str) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=8, metavar="N", help="number of drills (default: 8)")
-    parser.add_argument("--drills", type=_drills, default=list(plan.DRILLS), metavar="A,B", help=f"some of {', '.join(plan.DRILLS)}")
+    parser.add_argument("--drills", type=_drills, default=list(DRILLS), metavar="A,B", help=f"some of {', '.join(DRILLS)}")
     parser.add_argument("--nodes", type=int, choices=[1, 3], default=3, help="size of each cluster (default: 3)")
     parser.add_argument("--source", choices=SOURCES, help="what the standby follows (default: the seed decides)")
     parser.add_argument("--seed", type=int, default=Random().getrandbits(32), metavar="N", help="repeats the choices of a run")
@@ -80,8 +80,8 @@ def _parse(description: str) -> argparse.Namespace:
 def _drills(text: str) -> list[str]:
     names = text.split(",")
     for name in names:
-        if name not in plan.DRILLS:
-            raise argparse.ArgumentTypeError(f"{name!r} is none of {', '.join(plan.DRILLS)}")
+        if name not in DRILLS:
+            raise argparse.ArgumentTypeError(f"{name!r} is none of {', '.join(DRILLS)}")
     return names
 
 
@@ -100,13 +100,14 @@ def _judge(args: argparse.Namespace, program: Path, minio: Path, out: Path, prog
 
 
 def _run(args: argparse.Namespace, program: Path, minio_program: Path, out: Path, progress: Progress) -> None:
-    with temporary_processes("failover") as processes:
+    with temporary_processes("failover", logs=out) as processes:
         minio = Minio(minio_program, processes)
         commands = Commands(program, processes, minio.environment())
         pair = Pair(commands, minio, args.nodes, args.source == "archive", progress.ledger, Random(f"{args.seed}/load"))
         try:
             minio.start()
             with pair.load.running():
+                pair.load.start()
                 pair.begin()
                 for name in plan.rounds(args.rounds, args.drills, Random(args.seed)):
                     progress.drills.append(name)
@@ -116,9 +117,6 @@ def _run(args: argparse.Namespace, program: Path, minio_program: Path, out: Path
             processes.close()
             shutil.copytree(processes.folder, out / "evidence", ignore=shutil.ignore_patterns("*.reserve", "*.log"))
             raise
-        finally:
-            for log in processes.folder.glob("*.log"):
-                shutil.copy(log, out)
 
 
 def _run_drill(pair: Pair, name: str, number: int, seed: int) -> None:
@@ -126,6 +124,6 @@ def _run_drill(pair: Pair, name: str, number: int, seed: int) -> None:
     if fault := plan.disturb(pair, random):
         say(f"   {fault}")
     pair.wait_for_writes()
-    remark = plan.DRILLS[name](pair, random)
+    remark = DRILLS[name](pair, random)
     pair.settle()
     say(f"{number}. {name} in {time.monotonic() - began:.0f} s: {remark}; {pair.primary.name} is the primary")

@@ -12,7 +12,7 @@ from launcher.processes import Failure
 from .commands import Commands, Outcome
 from .ledger import Contents, Ledger, Write, holes, keys_of, last_revision, missing
 from .load import Load
-from .site import PATIENCE_SECONDS, Report, Site
+from .site import TIMEOUT_SECONDS, Report, Site
 
 DIFFERENCES_SHOWN = 5
 RETRY_SECONDS = 1
@@ -61,7 +61,7 @@ class Pair:
         self.ledger.clear()
         self._path = next(self._paths)
         self.primary.flags = {"archive": self.url}
-        self.primary.start()
+        self.primary.launch()
         self.wait_for_writes()
         self.rebuild_standby()
         self.settle()
@@ -70,8 +70,8 @@ class Pair:
         self.primary, self.standby = self.standby, self.primary
 
     def start_standby(self) -> None:
-        self.standby.flags = {"archive": self.url, "standby-of": self.url if self.follows_archive else self.primary.client_urls}
-        self.standby.start()
+        self.standby.flags = {"archive": self.url, "standby-of": self.url if self.follows_archive else self.primary.endpoints}
+        self.standby.launch()
 
     def rebuild_standby(self) -> None:
         self.standby.wipe()
@@ -81,12 +81,12 @@ class Pair:
         """Waits until the primary has acknowledged so many more keys."""
         name, since = self.primary.name, time.monotonic()
         self.processes.wait_until(
-            f"{name} accepts writes", lambda: len(keys_of(self.ledger.writes(name, since))) >= count, seconds_max=PATIENCE_SECONDS
+            f"{name} accepts writes", lambda: len(keys_of(self.ledger.writes(name, since))) >= count, seconds_max=TIMEOUT_SECONDS
         )
 
     def wait_for_archive(self, writes: list[Write]) -> Report:
         revision = last_revision(writes)
-        return self.primary.wait_for(
+        return self.primary.wait_for_status(
             "archive",
             f"has revision {revision} in the archive",
             lambda archive: archive.get("backup_unix_ms") and (archive.get("revision") or 0) >= revision,
@@ -94,7 +94,7 @@ class Pair:
 
     def wait_for_standby(self, writes: list[Write]) -> None:
         revision = last_revision(writes)
-        self.standby.wait_for(
+        self.standby.wait_for_status(
             "standby",
             f"follows at revision {revision}",
             lambda standby: standby["state"] == "following" and not standby.get("error") and standby["revision"] >= revision,
@@ -123,7 +123,7 @@ class Pair:
         require_none(f"{who} has wrong items", self.ledger.differences(writes, found))
 
     def verify(self) -> Outcome:
-        return self.commands.run("archive", "verify", self.url, "--against-cluster", *self.primary.client_flags)
+        return self.commands.run("archive", "verify", self.url, "--against-cluster", *self.primary.client_flags())
 
     def check_restore(self, writes: list[Write], may_ask_for_timeline: bool = False) -> None:
         """Restores the newest point on a node of its own, which must then have these keys."""
@@ -131,7 +131,7 @@ class Pair:
         if not outcome.is_ok and may_ask_for_timeline and "--timeline" in outcome.text:
             return
         require_ok("`snapshot restore`", outcome)
-        self._probe.start()
+        self._probe.launch()
         found = self._probe.keys()
         self._probe.wipe()
         self.require("a restore from the archive", keys_of(writes), found)
@@ -163,3 +163,13 @@ class Pair:
             require_none(f"{name} lacks archived keys", missing((write for write in keys_of(writes) if write.revision <= archived), found))
         require_none(f"the keys of {name} are no prefix of the old primary's", holes(writes, found))
         self.ledger.write_off([write for write in writes if write.item not in found], "a forced promotion had lost it")
+
+
+Drill = Callable[[Pair, Random], str]
+DRILLS: dict[str, Drill] = {}
+
+
+def drill(run: Drill) -> Drill:
+    """Registers a drill under the name of its function. What a seed chooses depends on the order of registration."""
+    DRILLS[run.__name__.replace("_", "-")] = run
+    return run

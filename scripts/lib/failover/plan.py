@@ -1,20 +1,8 @@
 """The drills of a run and the faults before them, which follow from its seed."""
 
-from collections.abc import Callable
 from random import Random
 
-from . import promotions, restores
 from .pair import Pair
-
-DRILLS: dict[str, Callable[[Pair, Random], str]] = {
-    "switchover": promotions.switchover,
-    "force": promotions.force,
-    "rescue": promotions.rescue,
-    "empty-disks": restores.empty_disks,
-    "clean-stop": restores.clean_stop,
-    "practice": restores.practice,
-    "lost-object": restores.lost_object,
-}
 
 
 def rounds(count: int, names: list[str], random: Random) -> list[str]:

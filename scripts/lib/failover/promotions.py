@@ -6,8 +6,8 @@ from random import Random
 from launcher.processes import Failure, Process
 
 from .ledger import late
-from .pair import Pair, require_none
-from .site import PATIENCE_SECONDS, is_refusal
+from .pair import Pair, drill, require_none
+from .site import TIMEOUT_SECONDS
 
 PROMOTION_ATTEMPTS = 5
 # A fence lasts only milliseconds before a standby of a cluster takes over.
@@ -16,6 +16,7 @@ FENCE_POLL_SECONDS = 0.001
 WRITABLE_SECONDS = 5
 
 
+@drill
 def switchover(pair: Pair, random: Random) -> str:
     faults = [random.choice(["no fault", "primary's leader killed", "standby's leader killed", "MinIO paused"]) for _ in range(2)]
     del faults[random.choice([1, 2]) :]
@@ -44,7 +45,7 @@ def _switch(pair: Pair, fault: str, random: Random) -> None:
     require_none(f"{old.name} has accepted writes as the old primary", overlap)
     pair.require(f"the new primary {new.name}", pair.ledger.writes(), new.contents())
     if "standby-of" not in old.flags:
-        old.stop()
+        old.stop_all()
         pair.start_standby()
 
 
@@ -64,18 +65,19 @@ def _finish_promotion(pair: Pair, command: Process, attempts: int) -> float:
     return time.monotonic()
 
 
+@drill
 def force(pair: Pair, random: Random) -> str:
     old = pair.primary
     is_lagging = random.random() < 0.5
     if is_lagging:
         pair.minio.pause(random.uniform(2, 4))
         pair.wait_for_writes(20)
-    archived = old.wait_for("archive", "reports an archived revision", lambda archive: archive.get("revision"))["revision"]
+    archived = old.wait_for_status("archive", "reports an archived revision", lambda archive: archive.get("revision"))["revision"]
     old.kill()
     killed_at = pair.load.drain(old)
     pair.take_over_by_force(archived)
-    old.start()
-    old.wait_for("standby", "learns that it was replaced", lambda standby: standby["state"] == "diverged")
+    old.launch()
+    old.wait_for_status("standby", "learns that it was replaced", lambda standby: standby["state"] == "diverged")
     diverged_at = time.monotonic()
     pair.wait_for_writes()
     pair.processes.wait_until(f"{old.name} refuses a write", lambda: pair.ledger.has_refused(old.name, diverged_at))
@@ -88,13 +90,14 @@ def force(pair: Pair, random: Random) -> str:
     return f"{'MinIO paused before, ' if is_lagging else ''}the old primary accepted {len(strays)} more writes"
 
 
+@drill
 def rescue(pair: Pair, _random: Random) -> str:
     primary, standby = pair.primary, pair.standby
     leader = primary.leader()
     began = time.monotonic()
     command = standby.begin_promotion()
     pair.processes.wait_until(
-        f"{primary.name} is fenced", lambda: is_refusal(leader.call("kv/range", {"key": "AA=="})), FENCE_POLL_SECONDS, PATIENCE_SECONDS
+        f"{primary.name} is fenced", lambda: leader.call("kv/range", {"key": "AA=="}).is_refusal, FENCE_POLL_SECONDS, TIMEOUT_SECONDS
     )
     standby.kill()
     command.kill()

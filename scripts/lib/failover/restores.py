@@ -8,7 +8,7 @@ from random import Random
 from launcher.processes import Failure
 
 from .ledger import Write, last_revision
-from .pair import Pair, require_ok
+from .pair import Pair, drill, require_ok
 from .site import BUMP
 
 # An empty cluster can pass this revision in seconds. A forced promotion or a restore jumps far beyond it.
@@ -21,6 +21,7 @@ HEAL_SECONDS = 40
 WRITES_BEFORE_DELETION = 40
 
 
+@drill
 def empty_disks(pair: Pair, _random: Random) -> str:
     # With --standby-of, an empty cluster would become a standby, and accept no writes.
     is_new = "standby-of" in pair.primary.flags or last_revision(pair.ledger.writes()) > REACHABLE_REVISION
@@ -33,11 +34,11 @@ def empty_disks(pair: Pair, _random: Random) -> str:
     wiped_at = pair.load.drain(impostor)
     # Some room for writes that got no response.
     goal = last_revision(pair.ledger.writes()) + 50
-    impostor.start()
+    impostor.launch()
     while (revision := impostor.put("impostor")) <= goal:
         pair.processes.check()
     impostor.call("kv/compaction", {"revision": revision})
-    impostor.wait_for("archive", "is refused by the archive, or uses it", lambda archive: archive.get("error") or archive.get("revision"))
+    impostor.wait_for_status("archive", "is refused by the archive, or uses it", lambda archive: archive.get("error") or archive.get("revision"))
     pair.processes.sleep(OBSERVE_SECONDS)
     impostor.kill()
     pair.load.drain(impostor)
@@ -49,30 +50,32 @@ def empty_disks(pair: Pair, _random: Random) -> str:
     return f"{'on new clusters, ' if is_new else ''}compacted at revision {revision}"
 
 
+@drill
 def clean_stop(pair: Pair, random: Random) -> str:
     primary = pair.primary
     is_one_at_a_time, is_bumped = random.random() < 0.5, random.random() < 0.5
-    primary.stop(is_one_at_a_time)
+    primary.stop_all(is_one_at_a_time)
     pair.load.drain(primary)
     writes = pair.ledger.writes()
     require_ok("`snapshot restore`", primary.restore(pair.url, *(BUMP if is_bumped else [])))
-    primary.start()
+    primary.launch()
     pair.require(f"{primary.name}, restored after a clean stop,", writes, primary.contents())
     pair.wait_for_writes()
     pair.wait_for_archive(pair.ledger.writes())
     # The error from the time without a primary does not count.
     pair.processes.sleep(OBSERVE_SECONDS)
-    pair.standby.wait_for("standby", "says that it does not follow the restored cluster", lambda standby: standby.get("error"))
+    pair.standby.wait_for_status("standby", "says that it does not follow the restored cluster", lambda standby: standby.get("error"))
     pair.rebuild_standby()
     return f"stopped {'one at a time' if is_one_at_a_time else 'at once'}, restored {'with' if is_bumped else 'without'} a bump"
 
 
+@drill
 def practice(pair: Pair, random: Random) -> str:
     site, is_bumped = pair.practice, random.random() < 0.5
     require_ok("`snapshot restore`", site.restore(pair.url, *(BUMP if is_bumped else [])))
     site.flags = dict(pair.primary.flags)
-    site.start()
-    timeline = site.wait_for("archive", "has a timeline", lambda archive: archive.get("backup_unix_ms"))["timeline"]
+    site.launch()
+    timeline = site.wait_for_status("archive", "has a timeline", lambda archive: archive.get("backup_unix_ms"))["timeline"]
     began = time.monotonic()
     # Only production has these.
     pair.wait_for_writes()
@@ -91,10 +94,11 @@ def _check_beside_practice(pair: Pair, writes: list[Write]) -> None:
     with pair.load.holding(pair.primary):
         pair.wait_for_archive(pair.ledger.writes())
         revision = pair.practice.put("practice")
-        pair.practice.wait_for("archive", "archives its write", lambda archive: (archive.get("revision") or 0) >= revision)
+        pair.practice.wait_for_status("archive", "archives its write", lambda archive: (archive.get("revision") or 0) >= revision)
         pair.check_restore(writes, may_ask_for_timeline=True)
 
 
+@drill
 def lost_object(pair: Pair, random: Random) -> str:
     pair.wait_for_writes(WRITES_BEFORE_DELETION)
     folder = pair.folder_of(pair.wait_for_archive(pair.ledger.writes())["timeline"])

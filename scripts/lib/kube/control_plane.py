@@ -2,6 +2,7 @@
 
 import base64
 import re
+from functools import partial
 from typing import Any
 
 from launcher.client import Client, Response, tls_context
@@ -65,14 +66,8 @@ class ControlPlane:
         return sum(map(int, counts))
 
     def _answer(self, method: str, path: str, body: object = None, accepted: int = 200) -> Response:
-        responses: list[Response] = []
-
-        def is_answered() -> bool:
-            responses.append(self.client().call_once(method, path, body))
-            return not responses[-1].is_outage
-
-        self._processes.wait_until(f"{method} {path} is answered", is_answered, 0.5)
-        response = responses[-1]
+        call = partial(self.client().call_once, method, path, body)
+        response = self._processes.poll(f"{method} {path} is answered", call, lambda response: not response.is_outage, 0.5)
         if not response.is_ok and response.status != accepted:
             raise Failure(f"{method} {path}: {response}")
         return response

@@ -1,11 +1,11 @@
 """The clients of the API server: the counter with its watch, and the churn of pods."""
 
 import math
-import threading
 import time
 from collections.abc import Callable
 from typing import Any
 
+from launcher.load import Workers
 from launcher.processes import Failure, Processes, Stuck, say
 
 from .control_plane import ControlPlane
@@ -22,33 +22,21 @@ CHURN_INTERVAL_SECONDS = 0.5
 MACHINES = 3
 
 
-class Loop:
+class Loop(Workers):
     """Repeats a step on a thread. An exception ends the run at its next wait."""
 
     def __init__(self, processes: Processes, step: Callable[[], None], interval_seconds: float) -> None:
+        super().__init__()
         self._processes = processes
-        self._is_stopping = threading.Event()
-        self._error: Exception | None = None
-        self._thread = threading.Thread(target=self._run, args=(step, interval_seconds), daemon=True)
-        processes.checks.append(self._check)
-        processes.cleanups.append(self._is_stopping.set)
-        self._thread.start()
+        self._thread = self.repeat(interval_seconds, step)
+        processes.checks.append(self.check)
+        processes.cleanups.append(self.stopping.set)
 
     def stop(self) -> None:
-        self._is_stopping.set()
+        """Keeps supervising the other programs while it waits."""
+        self.stopping.set()
         self._processes.wait_until("a client has stopped", lambda: not self._thread.is_alive())
-        self._check()
-
-    def _run(self, step: Callable[[], None], interval_seconds: float) -> None:
-        try:
-            while not self._is_stopping.wait(interval_seconds):
-                step()
-        except Exception as error:  # noqa: BLE001 (the main thread raises it)
-            self._error = error
-
-    def _check(self) -> None:
-        if self._error:
-            raise self._error
+        self.check()
 
 
 def _state_of(counter: Any) -> State:

@@ -24,6 +24,4 @@ def running(name: str) -> Iterator[Processes]:
         finally:
             processes.close()
             shutil.rmtree(kept, ignore_errors=True)
-            kept.mkdir(parents=True)
-            for log in folder.glob("*.log"):
-                shutil.copy(log, kept)
+            processes.keep_logs(kept)

@@ -5,7 +5,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from .processes import ROOT, Failure, UsageError, output_of
+from .processes import ROOT, Failure, UsageError, output_of, printed_by
 
 
 def quorate() -> Path:
@@ -14,11 +14,11 @@ def quorate() -> Path:
 
 def quorate_for_chaos() -> Path:
     """The program that the scripts in scripts/chaos run, which may be unoptimized."""
-    return _printed_by("scripts/chaos/run", "--which")
+    return _found_by("scripts/chaos/run", "--which")
 
 
 def minio() -> Path:
-    return _named_by("MINIO") or _printed_by("scripts/s3-server")
+    return _named_by("MINIO") or _found_by("scripts/s3-server")
 
 
 def against(revision: str | None) -> tuple[str, Path]:
@@ -48,12 +48,9 @@ def _built_by(*call: str) -> Path:
     return Path(done.stdout.splitlines()[-1])
 
 
-def _printed_by(script: str, *arguments: str) -> Path:
+def _found_by(script: str, *arguments: str) -> Path:
     """Runs a script that prints the path of a program, and its own progress and errors."""
-    done = subprocess.run([str(ROOT / script), *arguments], stdout=subprocess.PIPE, text=True, check=False)
-    if done.returncode != 0:
-        raise Failure(f"{script} failed")
-    name = done.stdout.removesuffix("\n")
+    name = printed_by([ROOT / script, *arguments])
     found = shutil.which(name)
     if not found:
         raise Failure(f"{name} is not a program")

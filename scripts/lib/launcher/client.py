@@ -4,6 +4,7 @@ import http.client
 import json
 import re
 import ssl
+from base64 import b64encode
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,12 +14,20 @@ from .processes import HOST, Failure
 
 NO_RESPONSE = 0
 BROKEN = (OSError, http.client.HTTPException)
+ALL_KEYS = {"key": "AA==", "range_end": "AA=="}
+
+
+def encoded(text: str) -> str:
+    """A key or value as the gateway expects it."""
+    return b64encode(text.encode()).decode()
 
 
 @dataclass(frozen=True)
 class Response:
     status: int
     text: str
+    # The request itself was never sent: this is the response to the login before it.
+    is_failed_login: bool = False
 
     @property
     def is_ok(self) -> bool:
@@ -28,6 +37,11 @@ class Response:
     def is_outage(self) -> bool:
         """A fault explains this response. It does not tell whether a write was executed."""
         return self.status in (NO_RESPONSE, 429) or self.status >= 500
+
+    @property
+    def is_refusal(self) -> bool:
+        """Whether the request was certainly not executed."""
+        return self.is_failed_login or (not self.is_ok and "this cluster is a standby" in self.text)
 
     def __str__(self) -> str:
         message = re.search(r'"message": ?"((?:\\.|[^"\\])*)"', self.text)
@@ -73,6 +87,12 @@ class Client:
         response = self.call(method, path, body, token)
         self._connection.close()
         return response
+
+    def metric(self, name: str, label: str = "") -> float:
+        """The sum of the series that have `label` in their labels. Without any, it is NaN, with which no comparison is true."""
+        lines = self.call_once("GET", "/metrics").text.splitlines()
+        values = [float(line.split()[-1]) for line in lines if line.startswith((f"{name} ", f"{name}{{")) and label in line]
+        return sum(values) if values else float("nan")
 
     def close(self) -> None:
         self._connection.close()

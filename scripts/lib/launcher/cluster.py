@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 
 from .node import Flags, Node, as_words
-from .processes import POLL_SECONDS, WAIT_SECONDS_MAX, Processes, Stuck, require_free
+from .processes import POLL_SECONDS, WAIT_SECONDS_MAX, Processes, T, require_free
 
 
 class Cluster:
@@ -68,21 +68,18 @@ class Cluster:
         self.wait_until(f"{node.name} is ready", node.is_ready)
 
     def wait_until(self, what: str, is_true: Callable[[], bool]) -> None:
+        self.poll(what, is_true, bool)
+
+    def poll(self, what: str, ask: Callable[[], T], is_final: Callable[[T], object]) -> T:
         """Waits for as long as a start may take. A failure quotes the logs, because they may be deleted with the data."""
-        try:
-            self.processes.wait_until(what, is_true, self.ready_poll_seconds, self.start_seconds_max)
-        except Stuck as stuck:
-            raise Stuck("\n".join([str(stuck), *(f"{node.name}:\n{node.process.last_lines()}" for node in self.nodes)])) from None
+
+        def logs(_answer: T) -> str:
+            return "".join(f"\n{node.name}:\n{node.process.last_lines()}" for node in self.nodes)
+
+        return self.processes.poll(what, ask, is_final, self.ready_poll_seconds, self.start_seconds_max, logs)
 
     def leader(self) -> Node:
-        leaders: list[Node] = []
-
-        def has_one_leader() -> bool:
-            leaders[:] = filter(Node.is_leader, self.nodes)
-            return len(leaders) == 1
-
-        self.wait_until("there is one leader", has_one_leader)
-        return leaders[0]
+        return self.poll("there is one leader", lambda: list(filter(Node.is_leader, self.nodes)), lambda leaders: len(leaders) == 1)[0]
 
     def other_than(self, node: Node) -> Node:
         return next(other for other in self.nodes if other is not node)

@@ -5,7 +5,7 @@ from typing import Any
 
 from .cluster import Cluster
 from .node import Flags, Node
-from .processes import Failure, Stuck
+from .processes import Failure
 
 # For the first start of a node that was added.
 EXISTING: Flags = {"initial-cluster-state": "existing"}
@@ -68,7 +68,4 @@ def _change(cluster: Cluster, node: Node, method: str, request_for: Callable[[An
         last = f"; the last response was {response}"
         return response.is_ok
 
-    try:
-        cluster.processes.wait_until(f"`member {method}` of {node.name} succeeds", is_done, RETRY_SECONDS)
-    except Stuck as stuck:
-        raise Stuck(f"{stuck}{last}") from None
+    cluster.processes.poll(f"`member {method}` of {node.name} succeeds", is_done, poll_seconds=RETRY_SECONDS, explain=lambda _: last)

@@ -1,13 +1,15 @@
 """One node: its addresses, its flags and its JSON gateway, which are the same for Quorate and etcd."""
 
+import os
 import ssl
+from base64 import b64encode
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 
-from .client import Client, Response, tls_context
-from .processes import HOST, Process, Processes
+from .client import Client, Response, encoded, tls_context
+from .processes import HOST, Failure, Process, Processes
 
 CALL_SECONDS_MAX = 10
 
@@ -91,6 +93,20 @@ class Node:
 
     def call(self, method: str, request: object) -> Response:
         return self.client().call_once("POST", f"/v3/{method}", request)
+
+    def put(self, key: str, size: int = 10) -> Response:
+        """Writes `size` random bytes, which cannot be compressed."""
+        return self.call("kv/put", {"key": encoded(key), "value": b64encode(os.urandom(size)).decode()})
+
+    def must_put(self, key: str, size: int = 10) -> None:
+        if not (response := self.put(key, size)).is_ok:
+            raise Failure(f"{self.name} has not acknowledged a write of {key}: {response}")
+
+    def member_id(self) -> str:
+        return f"{int(self.call('maintenance/status', {}).json()['header']['member_id']):x}"
+
+    def metric(self, name: str, label: str = "") -> float:
+        return Client(self.probe_port or self.client_port, None, self.call_seconds_max, self.host).metric(name, label)
 
     def is_ready(self) -> bool:
         """Whether it passes its probe or, if it has none, answers a linearizable read."""

@@ -1,6 +1,7 @@
 """The programs of a run: their folder, ports and logs, and waiting while they run."""
 
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -10,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
+from typing import TypeVar
 
 ROOT = Path(__file__).resolve().parents[3]
 HOST = "127.0.0.1"
@@ -19,6 +21,8 @@ POLL_SECONDS = 0.1
 RESTARTS_MAX = 30
 TERMINATE_SECONDS_MAX = 30
 PORTS = range(15_000, 30_000)
+
+T = TypeVar("T")
 
 
 class Failure(Exception):
@@ -33,6 +37,10 @@ class Stuck(Failure):
     """A wait has timed out."""
 
 
+class Undecided(Exception):
+    """The run cannot prove anything, which is not the fault of a node."""
+
+
 def say(text: str) -> None:
     """Prints progress, with the time in UTC as in the logs."""
     sys.stderr.write(f"{time.strftime('%H:%M:%S', time.gmtime())}  {text}\n")
@@ -44,6 +52,14 @@ def output_of(command: Sequence[str | Path], env: dict[str, str] | None = None) 
     if done.returncode != 0:
         raise Failure(f"{' '.join(map(str, command))} failed:\n{done.stdout}")
     return done.stdout
+
+
+def printed_by(command: Sequence[str | Path], cwd: Path | None = None) -> str:
+    """Returns the standard output of a script that must succeed, and that reports its own progress and errors."""
+    done = subprocess.run(command, cwd=cwd, stdout=subprocess.PIPE, text=True, check=False)
+    if done.returncode != 0:
+        raise Failure(f"{' '.join(map(str, command))} failed")
+    return done.stdout.removesuffix("\n")
 
 
 def require_free(host: str, *ports: int) -> None:
@@ -161,11 +177,24 @@ class Processes:
     def wait_until(
         self, what: str, is_true: Callable[[], bool], poll_seconds: float = POLL_SECONDS, seconds_max: float = WAIT_SECONDS_MAX
     ) -> None:
+        self.poll(what, is_true, bool, poll_seconds, seconds_max)
+
+    def poll(
+        self,
+        what: str,
+        ask: Callable[[], T],
+        is_final: Callable[[T], object] = bool,
+        poll_seconds: float = POLL_SECONDS,
+        seconds_max: float = WAIT_SECONDS_MAX,
+        explain: Callable[[T], str] = lambda _: "",
+    ) -> T:
+        """Returns the first final answer. After a timeout, `explain` gets the last answer and completes the error message."""
         deadline = time.monotonic() + seconds_max
-        while not is_true():
+        while not is_final(answer := ask()):
             if time.monotonic() > deadline:
-                raise Stuck(f"waited {seconds_max} s in vain until {what}")
+                raise Stuck(f"waited {seconds_max} s in vain until {what}{explain(answer)}")
             self.sleep(poll_seconds)
+        return answer
 
     def sleep(self, seconds: float) -> None:
         end = time.monotonic() + seconds
@@ -179,6 +208,11 @@ class Processes:
 
     def restarts(self) -> int:
         return sum(process.restarts for process in self._all)
+
+    def keep_logs(self, folder: Path) -> None:
+        folder.mkdir(parents=True, exist_ok=True)
+        for log in self.folder.glob("*.log"):
+            shutil.copy(log, folder)
 
     def close(self) -> None:
         for cleanup in reversed(self.cleanups):
@@ -206,7 +240,11 @@ def temporary_folder(name: str, parent: Path | None = None) -> Iterator[Path]:
 
 
 @contextmanager
-def temporary_processes(name: str) -> Iterator[Processes]:
-    """Leaves neither programs nor files behind."""
-    with temporary_folder(name) as folder, closing(Processes(folder)) as processes:
-        yield processes
+def temporary_processes(name: str, env: Mapping[str, str] = os.environ, logs: Path | None = None) -> Iterator[Processes]:
+    """Leaves neither programs nor files behind, except for copies of the logs in `logs`."""
+    with temporary_folder(name) as folder, closing(Processes(folder, env)) as processes:
+        try:
+            yield processes
+        finally:
+            if logs:
+                processes.keep_logs(logs)

@@ -12,7 +12,7 @@ from random import Random
 from chart_trial.images import EARLIER_RELEASE
 from chart_trial.scenarios import SCENARIOS
 from failover.main import SOURCES
-from failover.plan import DRILLS
+from failover.pair import DRILLS
 from launcher.processes import ROOT, Failure
 from outages.faults import FAULTS
 from outages.survival import OUTAGES

@@ -1,10 +1,7 @@
 """The command line, one trial for each fault and store, and the table."""
 
 import argparse
-import json
 import os
-import shutil
-import subprocess
 import sys
 import time
 import traceback
@@ -14,9 +11,9 @@ from pathlib import Path
 
 from failover.main import Verdict
 from launcher import binaries
+from launcher.network import MEMBERS, Network
 from launcher.processes import (
     Failure,
-    Processes,
     exit_on_signals,
     output_of,
     say,
@@ -26,9 +23,8 @@ from launcher.processes import (
 from . import survival
 from .faults import FAULTS, Fault
 from .load import Load
-from .network import Network
 from .result import Result
-from .trio import MEMBERS, Names, Trio
+from .trio import Names, Trio
 
 # Has the ID of the process that has entered its own namespaces.
 UNSHARED = "QUORATE_OUTAGES_UNSHARED"
@@ -101,7 +97,7 @@ def _run(args: argparse.Namespace) -> list[str]:
     if any(out.iterdir()):
         raise Failure(f"{out} is not empty")
     with temporary_processes("outages") as processes:
-        network = Network(MEMBERS, processes)
+        network = Network(processes)
         bench = Bench(binaries.quorate_for_chaos(), network, Names(processes.folder), args.seconds, not args.untimed, out)
         if has_clients:
             violations = _compare_clients(bench, args.clients or survival.OUTAGES, binaries.etcd())
@@ -140,13 +136,8 @@ def _compare_clients(bench: Bench, outages: Iterable[str], etcd: Path) -> list[s
 
 
 def _trial_of_clients(bench: Bench, name: str, store: str, command: list[str], etcd: Path) -> survival.Outcomes:
-    folder = bench.out / f"{name}-{store}"
-    folder.mkdir()
-    with temporary_processes("outage") as processes:
-        try:
-            outcomes = survival.outcomes_of(name, Trio(processes, command, bench.network, bench.names), Path(os.environ[CLIENTS]), etcd)
-        finally:
-            _keep_logs(processes, folder)
+    with temporary_processes("outage", logs=bench.out / f"{name}-{store}") as processes:
+        outcomes = survival.outcomes_of(name, Trio(processes, command, bench.network, bench.names), Path(os.environ[CLIENTS]), etcd)
     problems = [f"\n  {' '.join(use)}: {problem}" for use, problem in outcomes.items() if problem]
     say(f"{name}, {store}: {len(problems)} of {len(outcomes)} uses fail{''.join(problems)}")
     return outcomes
@@ -176,17 +167,12 @@ def _trial(bench: Bench, name: str, etcd: Path | None) -> tuple[str, str | None]
     """Runs a fault on a new cluster, of etcd if that is given. Returns the cell of the table, and a violation."""
     fault, store = FAULTS[name], "etcd" if etcd else "quorate"
     folder = bench.out / f"{name}-{store}"
-    folder.mkdir()
-    with temporary_processes("outage") as processes:
+    with temporary_processes("outage", logs=folder) as processes:
         trio = Trio(processes, [str(etcd)] if etcd else [str(bench.quorate), "node"], bench.network, bench.names)
-        load = Load(trio.nodes)
-        try:
-            fault.prepare(trio)
-            trio.start_all()
+        fault.prepare(trio)
+        load = Load(trio.start_all().nodes)
+        with load.running():
             result, failure = _measure(trio, load, fault, bench.seconds)
-        finally:
-            load.stop()
-            _keep_logs(processes, folder)
     cell = str(result) if result else "fails"
     say(f"{name}, {store}: {cell}")
     if etcd or not result:
@@ -197,16 +183,16 @@ def _trial(bench: Bench, name: str, etcd: Path | None) -> tuple[str, str | None]
 
 def _measure(trio: Trio, load: Load, fault: Fault, seconds: float) -> tuple[Result | None, str | None]:
     """Also returns what went wrong with the members, such as one that has exited."""
-    load.start(fault.writes_large_values, renews_anywhere=not fault.sound)
+    load.start(fault.writes_large_values, renews_anywhere=not fault.healthy)
     trio.processes.sleep(CALM_SECONDS)
     leader = trio.nodes.index(trio.leader())
     members = [(leader + place) % MEMBERS for place in range(MEMBERS)]
     began, result = time.monotonic(), None
     try:
-        fault.strike(trio, members)
+        fault.inject(trio, [trio.nodes[member] for member in members])
         trio.processes.sleep(seconds)
-        result = Result.of(load.seen, [members[place] for place in fault.sound], began, time.monotonic())
-        trio.mend()
+        result = Result.of(load.seen, [members[place] for place in fault.healthy], began, time.monotonic())
+        trio.repair()
         for node in trio.nodes:
             if node.process.has_exited():
                 trio.start_node(node)
@@ -218,17 +204,8 @@ def _measure(trio: Trio, load: Load, fault: Fault, seconds: float) -> tuple[Resu
     return result, None
 
 
-def _keep_logs(processes: Processes, folder: Path) -> None:
-    for log in processes.folder.glob("*.log"):
-        shutil.copy(log, folder)
-
-
 def _check_history(quorate: Path, load: Load, fault: Fault, folder: Path) -> str | None:
-    """Uses the checkers of `quorate chaos`."""
-    (folder / "settings.json").write_text(json.dumps({"operations_min": 50, "faults": [], "strangers": fault.writes_other_keys}))
-    (folder / "history.jsonl").write_text("".join(f"{json.dumps(record)}\n" for record in load.history))
-    checked = subprocess.run([quorate, "chaos", "--again", folder], capture_output=True, text=True, check=False)
-    (folder / "checks.txt").write_text(checked.stdout + checked.stderr)
-    if checked.returncode not in (Verdict.PASSED, Verdict.FAILED):
+    code = load.history.check(quorate, folder, fault.writes_other_keys)
+    if code not in (Verdict.PASSED, Verdict.FAILED):
         raise Failure(f"the history cannot be checked, see {folder / 'checks.txt'}")
-    return f"the history is wrong, see {folder / 'checks.txt'}" if checked.returncode else None
+    return f"the history is wrong, see {folder / 'checks.txt'}" if code else None

@@ -1,8 +1,9 @@
 """What a fault has cost, from what the clients saw. It calls nothing."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from itertools import pairwise
+
+from launcher.history import longest_gap
 
 from .load import PERIOD_SECONDS, Seen
 
@@ -21,12 +22,12 @@ class Result:
     silent_watches: int
 
     @staticmethod
-    def of(seen: Sequence[Seen], sound: Sequence[int], began: float, ended: float) -> "Result":
-        """Without `sound` members, the pause is that of a client which uses any member."""
-        groups = [[seen[member]] for member in sound] or [list(seen)]
+    def of(seen: Sequence[Seen], healthy: Sequence[int], began: float, ended: float) -> "Result":
+        """Without `healthy` members, the pause is that of a client which uses any member."""
+        groups = [[seen[member]] for member in healthy] or [list(seen)]
         writes = [[at for one in group for at in one.writes] for group in groups]
         reads = [[at for one in group for at in one.reads] for group in groups]
-        pause, end = max(_longest_pause(times, began, ended) for times in writes + reads)
+        pause, end = max(longest_gap(times, began, ended) for times in writes + reads)
         return Result(
             pause_seconds=pause,
             is_endless=end == ended and pause > SILENT_SECONDS,
@@ -47,9 +48,3 @@ class Result:
         parts = ["until the repair" if self.is_endless else f"{self.pause_seconds:.1f} s"]
         counts = [("lost leases", self.lost_leases), ("silent watches", self.silent_watches)]
         return "; ".join(parts + [f"{name}: {number}" for name, number in counts if number])
-
-
-def _longest_pause(times: Iterable[float], began: float, ended: float) -> tuple[float, float]:
-    """Its length, and its end."""
-    during = sorted([began, ended, *(at for at in times if began < at < ended)])
-    return max((later - earlier, later) for earlier, later in pairwise(during))

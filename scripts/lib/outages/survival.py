@@ -4,19 +4,17 @@ Each use of each client is a program (see programs/uses.py). All of them have th
 times within a fault, so that no outcome depends on a client's choice of an endpoint, or on a race with a timeout.
 """
 
-import re
+import math
 import time
-from base64 import b64encode
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from itertools import permutations
 from pathlib import Path
 from typing import Any
 
+from launcher.client import encoded
 from launcher.node import Node
 from launcher.processes import Failure, Process, Stuck, output_of
 
-from .network import Flaw
 from .trio import Trio
 
 PROGRAMS = Path(__file__).with_name("programs")
@@ -63,7 +61,7 @@ class Programs:
 
     def compact(self) -> None:
         """Removes the revisions at which the watches began."""
-        revisions = [self._call("kv/put", key=_b64("other"))["header"]["revision"] for _ in range(3)]
+        revisions = [self._call("kv/put", key=encoded("other"))["header"]["revision"] for _ in range(3)]
         self._call("kv/compaction", revision=revisions[-1], physical=True)
 
     def finish(self) -> Outcomes:
@@ -72,7 +70,7 @@ class Programs:
         self.cue("after")
         for use in USES:
             if use[1] in WAITING:
-                self._call("kv/deleterange", key=_b64(_key(use)))
+                self._call("kv/deleterange", key=encoded(_key(use)))
         with suppress(Stuck):
             processes = self._processes.values()
             self.trio.processes.wait_until("all programs have ended", lambda: all(map(Process.has_exited, processes)), seconds_max=SILENT_SECONDS)
@@ -80,7 +78,7 @@ class Programs:
 
     def _start(self, use: Use, installed: Path, etcd: Path) -> Process:
         client, name = use
-        self._call("kv/put", key=_b64(_key(use)), value=_b64("old"))
+        self._call("kv/put", key=encoded(_key(use)), value=encoded("old"))
         in_python = [installed / "python/bin/python", "-u", PROGRAMS / "uses.py", client]
         program = [installed / "rust/debug/outage-client"] if client == "etcd-client" else in_python
         arguments = [name, f"{self.node.host}:{self.node.client_port}", _key(use), self.trio.processes.folder / client]
@@ -90,15 +88,10 @@ class Programs:
         return self.node.call(method, request).json()
 
     def _watches(self) -> int:
-        metrics = self.node.client().call_once("GET", "/metrics").text
-        found = re.search(r"^etcd_debugging_mvcc_watcher_total (\d+)", metrics, re.MULTILINE)
-        if not found:
+        watches = self.node.metric("etcd_debugging_mvcc_watcher_total")
+        if math.isnan(watches):
             raise Failure(f"{self.node.name} does not count its watches")
-        return int(found[1])
-
-
-def _b64(text: str) -> str:
-    return b64encode(text.encode()).decode()
+        return int(watches)
 
 
 def _key(use: Use) -> str:
@@ -133,12 +126,9 @@ def _lose_quorum(programs: Programs, *, restarts: bool = False) -> None:
 
 
 def _cut_off(programs: Programs) -> None:
-    trio = programs.trio
-    for link in permutations(range(len(trio.nodes)), 2):
-        if trio.nodes.index(programs.node) in link:
-            trio.network.impair(*link, Flaw(bytes_max=0))
+    programs.trio.cut_links(programs.node)
     _call_during_fault(programs)
-    trio.network.mend()
+    programs.trio.repair()
 
 
 def _restart_in_turn(programs: Programs) -> None:

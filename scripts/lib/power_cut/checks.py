@@ -3,14 +3,14 @@
 from base64 import b64decode
 from typing import Any
 
-from launcher.cluster import Cluster
+from launcher.client import ALL_KEYS
 from launcher.node import Node
 from launcher.processes import Failure
+from launcher.site import Site
 
 from .ledger import Ledger
 from .load import PRESENT, state_of_key
 
-ALL_KEYS = {"key": "AA==", "range_end": "AA=="}
 DIFFERENCES_SHOWN = 10
 
 
@@ -20,7 +20,7 @@ def nothing_is_set_aside(nodes: list[Node]) -> None:
             raise Failure(f"{node.name} has set its store aside as {path.name}:\n{node.process.last_lines()}")
 
 
-def nothing_is_lost(cluster: Cluster, ledger: Ledger) -> None:
+def nothing_is_lost(cluster: Site, ledger: Ledger) -> None:
     """Asks each node, because each answers from its own store."""
     hashes: dict[str, int] = {}
     for node in cluster.nodes:
@@ -39,7 +39,7 @@ def nothing_is_lost(cluster: Cluster, ledger: Ledger) -> None:
         raise Failure(f"the cluster has alarms: {alarms}")
 
 
-def _contents(cluster: Cluster, node: Node) -> dict[str, str]:
+def _contents(cluster: Site, node: Node) -> dict[str, str]:
     keys = _read(cluster, node, "kv/range", ALL_KEYS).get("kvs", [])
     leases = _read(cluster, node, "lease/leases", {}).get("leases", [])
     users = _read(cluster, node, "auth/user/list", {}).get("users", [])
@@ -50,15 +50,6 @@ def _contents(cluster: Cluster, node: Node) -> dict[str, str]:
     )
 
 
-def _read(cluster: Cluster, node: Node, method: str, request: object) -> Any:
+def _read(cluster: Site, node: Node, method: str, request: object) -> Any:
     """Waits out an election, but no internal error, which is how damage shows."""
-    responses = []
-
-    def is_answered() -> bool:
-        responses.append(node.call(method, request))
-        return not responses[-1].is_outage or responses[-1].status == 500
-
-    cluster.wait_until(f"{node.name} answers {method}", is_answered)
-    if not responses[-1].is_ok:
-        raise Failure(f"{node.name} answers {method} with {responses[-1]}")
-    return responses[-1].json()
+    return cluster.answer(node, method, request, lambda response: response.status == 500)

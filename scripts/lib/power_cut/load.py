@@ -4,20 +4,18 @@ import itertools
 import zlib
 from base64 import b64encode
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from random import Random
-from threading import Event
 
-from launcher.client import Client
+from launcher.client import Client, encoded
+from launcher.load import LONG_TTL_SECONDS, Workers
 from launcher.node import Node
 from launcher.processes import Failure
 
 from .ledger import Change, Ledger
 
 PRESENT = "present"
-# No lease expires during a run.
-TTL_SECONDS = 1_000_000
 # For each client. They limit the time for a start and a check.
 LEASES_MAX = 1000
 USERS_MAX = 100
@@ -49,7 +47,7 @@ class Writer:
         group = old or next(self._numbers)
         keys = [f"{group}/{index}" for index in range(1 + group % 4)]
         if old and self._random.random() < 0.3:
-            request = {"key": _encode(f"{group}/"), "range_end": _encode(f"{group}0")}
+            request = {"key": encoded(f"{group}/"), "range_end": encoded(f"{group}0")}
             self._call(client, "kv/deleterange", request, {f"key {key}": None for key in keys})
         else:
             self._put(client, {key: self._value() for key in keys}, lease=0)
@@ -62,9 +60,9 @@ class Writer:
         if old:
             self._call(client, "lease/revoke", {"ID": lease}, dict.fromkeys([f"lease {lease}", *(f"key {key}" for key in keys)]))
             return
-        self._call(client, "lease/grant", {"ID": lease, "TTL": TTL_SECONDS}, {f"lease {lease}": PRESENT})
+        self._call(client, "lease/grant", {"ID": lease, "TTL": LONG_TTL_SECONDS}, {f"lease {lease}": PRESENT})
         for key in keys:
-            self._put(client, {key: _encode(key)}, lease)
+            self._put(client, {key: encoded(key)}, lease)
         self._owned.append(lease)
 
     def change_lease_with_key(self, client: Client) -> None:
@@ -83,7 +81,7 @@ class Writer:
 
     def fill_log(self, client: Client) -> None:
         """A branch that is not taken makes the log begin and reuse segments, and leaves the store small."""
-        put = {"key": _encode("never"), "value": _encode("x" * FILLER_BYTES)}
+        put = {"key": encoded("never"), "value": encoded("x" * FILLER_BYTES)}
         self._call(client, "kv/txn", {"failure": [{"request_put": put}]}, {})
 
     def maintain(self, client: Client) -> None:
@@ -109,7 +107,7 @@ class Writer:
         return b64encode(self._random.randbytes(size // repeats) * repeats).decode()
 
     def _put(self, client: Client, values: dict[str, str], lease: int) -> None:
-        puts = [{"request_put": {"key": _encode(key), "value": value, "lease": lease}} for key, value in values.items()]
+        puts = [{"request_put": {"key": encoded(key), "value": value, "lease": lease}} for key, value in values.items()]
         self._call(client, "kv/txn", {"success": puts}, {f"key {key}": state_of_key(value, lease) for key, value in values.items()})
 
     def _call(self, client: Client, method: str, request: object, change: Change) -> None:
@@ -134,43 +132,26 @@ CLIENTS: list[tuple[Step, float]] = [
 ]
 
 
-class Load:
+class Load(Workers):
     def __init__(self, nodes: list[Node], ledger: Ledger, random: Random) -> None:
+        super().__init__()
         self._nodes = nodes
-        self._stop = Event()
         self._random = random
         self._writers = [Writer(number, ledger, Random(random.random())) for number in range(len(CLIENTS))]
 
-    def stop(self) -> None:
-        """Does not wait for the requests that are under way."""
-        self._stop.set()
-
     @contextmanager
-    def running(self, has_keys: bool) -> Iterator[None]:
-        self._stop.clear()
-        with ThreadPoolExecutor(len(CLIENTS)) as threads:
-            try:
-                results = [
-                    threads.submit(_repeat, writer, step, pause, self._random.choice(self._nodes), self._stop)
-                    for writer, (step, pause) in zip(self._writers, CLIENTS if has_keys else METADATA_CLIENTS, strict=False)
-                ]
-                yield
-            finally:
-                self.stop()
-        for result in results:
-            result.result()
+    def writing(self, has_keys: bool) -> Iterator[None]:
+        with ExitStack() as connections, self.running():
+            for writer, (step, pause) in zip(self._writers, CLIENTS if has_keys else METADATA_CLIENTS, strict=False):
+                node = self._random.choice(self._nodes)
+                client = connections.enter_context(closing(node.client()))
+                self.repeat(pause, partial(self._attempt, step, writer, client, node))
+            yield
 
-
-def _repeat(writer: Writer, step: Step, pause_seconds: float, node: Node, stop: Event) -> None:
-    with closing(node.client()) as client:
-        while not stop.wait(pause_seconds):
-            try:
-                step(writer, client)
-            except Outage:
-                # Each further attempt would cost the writer an item.
-                while not stop.wait(OUTAGE_PAUSE_SECONDS) and not node.is_ready():
-                    pass
-
-
-def _encode(text: str) -> str:
-    return b64encode(text.encode()).decode()
+    def _attempt(self, step: Step, writer: Writer, client: Client, node: Node) -> None:
+        try:
+            step(writer, client)
+        except Outage:
+            # Each further attempt would cost the writer an item.
+            while not self.stopping.wait(OUTAGE_PAUSE_SECONDS) and not node.is_ready():
+                pass

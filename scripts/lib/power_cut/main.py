@@ -16,13 +16,13 @@ from random import Random
 from launcher.processes import (
     ROOT,
     Failure,
+    Undecided,
     exit_on_signals,
     output_of,
     temporary_processes,
 )
 
 from . import plan
-from .disk import Undecided
 from .trial import Counts, Trial
 
 # Set to the ID of the process once it has its own mount namespace.
@@ -113,7 +113,7 @@ def _run(args: argparse.Namespace, program: Path, out: Path, counts: Counts) -> 
     for number, (size, cuts) in enumerate(plan.clusters(args.rounds, args.nodes), start=1):
         random = Random(f"{args.seed}/{number}")
         rounds = plan.rounds(cuts, size, random)
-        with temporary_processes("power-cut") as processes:
+        with temporary_processes("power-cut", logs=out / f"cluster-{number}") as processes:
             trial = Trial(program, size, processes, random, counts)
             try:
                 trial.run(rounds)
@@ -121,4 +121,4 @@ def _run(args: argparse.Namespace, program: Path, out: Path, counts: Counts) -> 
                 trial.keep_evidence(out / "evidence")
                 raise
             finally:
-                trial.keep_logs(out / f"cluster-{number}")
+                trial.add_final_counts()

@@ -8,12 +8,11 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from random import Random
 
-from launcher.cluster import Cluster
 from launcher.node import Node
 from launcher.processes import Processes, say
+from launcher.site import Site
 
 from . import checks
-from .disk import Disk
 from .file_changes import FileChanges
 from .ledger import Ledger
 from .load import Load
@@ -45,11 +44,9 @@ class Trial:
         self._processes = processes
         self._random = random
         self._counts = counts
-        self._disks: dict[Node, Disk] = {}
-        for number in range(1, size + 1):
-            self._add_node(f"n{number}")
-        self._nodes = list(self._disks)
-        self._cluster = Cluster(processes, [str(program), "node", *TIMEOUTS, LOG_LEVEL], self._nodes)
+        self._cluster = Site(processes, [str(program), "node", *TIMEOUTS, LOG_LEVEL], [f"n{number + 1}" for number in range(size)])
+        self._cluster.give_disks()
+        self._nodes = self._cluster.nodes
         self._cluster.ready_poll_seconds = 0.05
         self._ledger = Ledger()
         self._load = Load(self._nodes, self._ledger, Random(random.random()))
@@ -58,17 +55,15 @@ class Trial:
     def run(self, rounds: list[Round]) -> None:
         self._cluster.start({"snapshot-count": min(SNAPSHOT_COUNTS)})
         # Otherwise a node could replace a lost store from its log.
-        with self._load.running(has_keys=True):
+        with self._load.writing(has_keys=True):
             self._processes.wait_until("all logs are purged", self._are_logs_purged)
         for planned in rounds:
             self._run_round(planned)
 
-    def keep_logs(self, out: Path) -> None:
-        out.mkdir()
+    def add_final_counts(self) -> None:
         self._counts.acknowledged += self._ledger.acknowledged
         for log in self._processes.folder.glob("*.log"):
             self._counts.indexes_restored += log.read_text(errors="replace").count(RESTORED)
-            shutil.copy(log, out)
 
     def keep_evidence(self, out: Path) -> None:
         self._cluster.kill()
@@ -78,15 +73,6 @@ class Trial:
             for folder in filter(Path.exists, [node.data, self._store_after_cut(node)]):
                 shutil.copytree(folder, out / folder.name, ignore=shutil.ignore_patterns("store.reserve"))
 
-    def _add_node(self, name: str) -> None:
-        disk = Disk(self._processes.folder / f"{name}-disk")
-        # Cleanups run in reverse, so the node is killed first.
-        self._processes.cleanups.append(disk.unmount)
-        disk.create()
-        node = Node.on_free_ports(name, self._processes)
-        node.data = disk.folder / name
-        self._disks[node] = disk
-
     def _are_logs_purged(self) -> bool:
         response = self._nodes[0].client().call_once("GET", "/v1/cluster")
         return response.is_ok and all(member.get("node") and member["node"]["log"]["first"] > 1 for member in response.json()["members"])
@@ -94,7 +80,7 @@ class Trial:
     def _run_round(self, planned: Round) -> None:
         cut = planned.under_load
         enough = self._ledger.acknowledged + planned.requests
-        with self._load.running(planned.has_keys):
+        with self._load.writing(planned.has_keys):
             self._cluster.wait_until("writes are acknowledged", lambda: self._ledger.acknowledged >= enough)
             self._processes.sleep(planned.load_seconds)
             with closing(FileChanges(self._nodes[cut.victims[0]].data / "store")) as changes:
@@ -103,7 +89,7 @@ class Trial:
             if 2 * len(cut.victims) < len(self._nodes):
                 self._processes.sleep(ABSENCE_SECONDS)
             # A node without a quorum holds its clients' requests until the others are back.
-            self._load.stop()
+            self._load.stopping.set()
             for next_cut in planned.during_starts:
                 self._interrupt_start(next_cut)
             self._start(cut)
@@ -131,10 +117,10 @@ class Trial:
         for node in victims:
             if cut.writes_some_pages:
                 node.process.kill()
-                self._disks[node].write_some_pages(Random(self._random.random()))
+                self._cluster.disks[node].write_some_pages(Random(self._random.random()))
             if cut.commits_journal:
-                self._disks[node].commit_journal()
-            self._disks[node].cut()
+                self._cluster.disks[node].commit_journal()
+            self._cluster.disks[node].cut()
         self._counts.cuts += 1
         self._counts.cuts_of_single_nodes += len(self._nodes) == 1
         say(f"cut {self._counts.cuts}: {', '.join(node.name for node in victims)} of {len(self._nodes)}, {when}")
@@ -145,7 +131,7 @@ class Trial:
             self._power_on(node)
 
     def _power_on(self, node: Node) -> None:
-        self._counts.controls_dropped += self._disks[node].power_on()
+        self._counts.controls_dropped += self._cluster.disks[node].power_on()
         self._counts.controls += 1
         # A start that goes wrong may destroy the evidence.
         shutil.rmtree(self._store_after_cut(node), ignore_errors=True)

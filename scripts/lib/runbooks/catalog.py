@@ -7,13 +7,13 @@ from .drill import Drill
 
 Steps = Callable[[Drill], None]
 
-# The headings of runbooks whose trouble cannot be provoked on one machine, each with the reason.
+# The headings of runbooks whose problem cannot be provoked on one machine, each with the reason.
 NOT_PROVOKED: dict[str, str] = {}
 
 
 @dataclass(frozen=True)
 class Scene:
-    """One cause of a runbook's trouble, with a cluster of its own."""
+    """One cause of a runbook's problem, with a cluster of its own."""
 
     steps: Steps
     needs_root: bool

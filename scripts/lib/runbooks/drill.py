@@ -7,9 +7,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from launcher.network import Network
 from launcher.node import Flags, Node
 from launcher.processes import Failure, Process, Processes, Stuck, say
-from outages.network import Network
 
 from .book import Runbook
 from .cluster import Site
@@ -41,7 +41,8 @@ class Drill:
     def site(self, flags: Flags | None = None, *, size: int = 3, prefix: str = "n", has_network: bool = False) -> Site:
         """A cluster that is not started yet, and to which commands go from now on."""
         names = [f"{prefix}{number + 1}" for number in range(size)]
-        site = Site(self.processes, self.quorate, names, flags or {}, self._network if has_network else None)
+        site = Site(self.processes, [str(self.quorate), "node"], names, self._network if has_network else None)
+        site.flags = flags or {}
         self.turn_to(site)
         return site
 
@@ -110,10 +111,7 @@ class Drill:
             raise Failure(f"{complaint}\n{self._last}")
 
     def wait(self, what: str, is_true: Callable[[], bool], poll_seconds: float = POLL_SECONDS) -> None:
-        try:
-            self.processes.wait_until(what, is_true, poll_seconds, WAIT_SECONDS_MAX)
-        except Stuck as stuck:
-            raise Stuck(f"{stuck}\n{self._last}") from None
+        self.processes.poll(what, is_true, bool, poll_seconds, WAIT_SECONDS_MAX, lambda _: f"\n{self._last}")
 
     def ends_well(self, *, voters: int = 3, but: str | None = None, takes_writes: bool = True) -> None:
         """Waits until there are no problems, except for one of which the runbook says that it stays."""

@@ -6,24 +6,20 @@ import shutil
 import sys
 import tempfile
 import time
-from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
 from launcher import binaries
 from launcher.minio import FOREIGN_VARIABLES
+from launcher.network import Network
 from launcher.processes import (
     Failure,
-    Processes,
+    Undecided,
     exit_on_signals,
     output_of,
     say,
-    temporary_folder,
     temporary_processes,
 )
-from outages.network import Network
-from outages.trio import MEMBERS
-from power_cut.disk import Undecided
 
 from . import book, drills
 from .book import Runbook
@@ -92,7 +88,7 @@ def _run(runbooks: list[Runbook], out: Path | None) -> int:
         _enter_namespaces(quorate)
     began = time.monotonic()
     with temporary_processes("runbooks") as processes:
-        network = Network(MEMBERS, processes) if "root" in needs else None
+        network = Network(processes) if "root" in needs else None
         kept = out or Path(tempfile.gettempdir()) / f"quorate-runbooks-{os.getpid()}"
         bench = Bench(quorate, network, _environment(quorate, processes.folder), kept, out is not None)
         rows = [_drill(bench, runbook) for runbook in runbooks]
@@ -134,17 +130,14 @@ def _play(bench: Bench, runbook: Runbook, scene: Scene) -> str | None:
     """Returns what went wrong."""
     say(f"{runbook.name}: {scene.name}")
     complaint = None
-    with temporary_folder("drill") as folder, closing(Processes(folder, bench.env)) as processes:
+    with temporary_processes("drill", bench.env) as processes:
         try:
             scene.steps(Drill(runbook, processes, bench.quorate, bench.network, bench.env))
         except Failure as failure:
             say(f"    FAILED: {failure}")
             complaint = f"{scene.name}: {str(failure).splitlines()[0]}"
         if complaint or bench.keeps_all:
-            kept = bench.out / runbook.name / scene.steps.__name__
-            kept.mkdir(parents=True, exist_ok=True)
-            for log in folder.glob("*.log"):
-                shutil.copy(log, kept)
+            processes.keep_logs(bench.out / runbook.name / scene.steps.__name__)
     return complaint
 
 

@@ -3,10 +3,10 @@
 import os
 import subprocess
 import threading
-from collections.abc import Callable
 from pathlib import Path
 
 from kube.control_plane import ControlPlane
+from launcher.load import Workers
 from launcher.processes import Failure, Processes
 
 from ..network import Network
@@ -25,12 +25,11 @@ class Machine:
         """Logs go to the folder of their namespace in `logs`."""
         self._label = f"quorate-chart-trial={os.getpid()}"
         self._plane = plane
+        self._workers = Workers()
         self._processes = processes
         run = ["run", "--detach", "--pull=never", "--no-healthcheck", "--log-driver=json-file", f"--label={self._label}"]
-        self._around = Surroundings(Api(plane), network, run, processes.folder / "pods", logs, self._spawn)
+        self._around = Surroundings(Api(plane), network, run, processes.folder / "pods", logs, self._workers.spawn)
         self._pods: dict[str, tuple[Pod, threading.Thread]] = {}
-        self._errors: list[Exception] = []
-        self._stop = threading.Event()
 
     def start(self) -> None:
         resources = {"cpu": "64", "memory": "256Gi", "pods": "1000"}
@@ -41,7 +40,7 @@ class Machine:
         self._around.network.serve(self._plane.kubeconfig, NAME)
         self._processes.checks.append(self._check)
         self._processes.cleanups.append(self._remove_containers)
-        self._spawn(self._follow)
+        self._workers.repeat(POLL_SECONDS, self._sync_pods)
 
     def container_id(self, namespace: str, name: str, container: str) -> str:
         return [pod for pod in self._pods_of(namespace) if pod.name == name][-1].containers[container].id
@@ -56,35 +55,23 @@ class Machine:
     def _pods_of(self, namespace: str) -> list[Pod]:
         return [pod for pod, _ in list(self._pods.values()) if pod.namespace == namespace]
 
-    def _follow(self) -> None:
-        while not self._stop.wait(POLL_SECONDS):
-            listed = {pod["metadata"]["uid"]: pod for pod in self._around.api.get(PODS)["items"]}
-            for uid in listed.keys() - self._pods.keys():
-                pod = Pod(listed[uid], self._around)
-                self._pods[uid] = pod, self._spawn(pod.run)
-            for uid, (pod, _) in self._pods.items():
-                # One that is gone was deleted by force. Its successor does not wait for it.
-                grace_seconds = listed[uid]["metadata"].get("deletionGracePeriodSeconds") if uid in listed else 0
-                if grace_seconds is not None:
-                    pod.end(grace_seconds)
-
-    def _spawn(self, work: Callable[[], None]) -> threading.Thread:
-        def guarded() -> None:
-            try:
-                work()
-            except Exception as error:  # noqa: BLE001 - `_check` raises it
-                self._errors.append(error)
-
-        thread = threading.Thread(target=guarded, daemon=True)
-        thread.start()
-        return thread
+    def _sync_pods(self) -> None:
+        listed = {pod["metadata"]["uid"]: pod for pod in self._around.api.get(PODS)["items"]}
+        for uid in listed.keys() - self._pods.keys():
+            pod = Pod(listed[uid], self._around)
+            self._pods[uid] = pod, self._workers.spawn(pod.run)
+        for uid, (pod, _) in self._pods.items():
+            # One that is gone was deleted by force. Its successor does not wait for it.
+            grace_seconds = listed[uid]["metadata"].get("deletionGracePeriodSeconds") if uid in listed else 0
+            if grace_seconds is not None:
+                pod.end(grace_seconds)
 
     def _check(self) -> None:
-        if self._errors:
-            raise Failure(f"cannot run a pod: {self._errors[0]!r}")
+        if self._workers.errors:
+            raise Failure(f"cannot run a pod: {self._workers.errors[0]!r}")
 
     def _remove_containers(self) -> None:
-        self._stop.set()
+        self._workers.stopping.set()
         for pod, _ in list(self._pods.values()):
             pod.end(0)
         # A pod that was starting may add one more.

@@ -3,21 +3,17 @@
 import json
 import unittest
 
-from chart_trial.gateway import encoded
-from chart_trial.history import History
 from chart_trial.pods.variables import environment, expand
-from launcher.client import Response
+from launcher.client import Response, encoded
+from launcher.history import History
 from launcher.processes import Failure
 
 
 class Node:
-    host = "quorate-0.quorate-headless"
+    name = "quorate-0"
 
     def __init__(self, status, answer):
         self._response = Response(status, json.dumps(answer))
-
-    def log_in(self):
-        return None
 
     def call(self, _method, _request):
         return self._response

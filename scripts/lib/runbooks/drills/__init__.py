@@ -1,4 +1,4 @@
-"""The drills, by subject. A scene provokes the trouble, checks the runbook's Diagnosis, and applies its Remedy."""
+"""The drills, by subject. A scene provokes the problem, checks the runbook's Diagnosis, and applies its Remedy."""
 
 import importlib
 import pkgutil

@@ -9,7 +9,6 @@ from launcher.node import Flags, as_words
 from launcher.processes import HOST, Process
 
 from ..catalog import scene
-from ..cluster import metric_at
 from ..drill import Drill
 from .connections import leak, names_leaker
 
@@ -35,7 +34,7 @@ class Balancer:
         return Client(self.http_port, None, CALL_SECONDS_MAX).call_once(method, "/shop/order").status
 
     def metric(self, name: str, label: str = 'service="shop"') -> float:
-        return metric_at(HOST, self.stats_port, name, label)
+        return Client(self.stats_port, None, CALL_SECONDS_MAX).metric(name, label)
 
     def serves(self, instances: int = 1) -> None:
         self._drill.wait(f"the balancer uses {instances} instances", lambda: self.metric("quorate_lb_usable_backends") == instances)
@@ -110,13 +109,13 @@ def the_only_instance_fails_and_then_goes(drill: Drill) -> None:
 @scene("QuorateBackendDown")
 def one_of_two_instances_fails(drill: Drill) -> None:
     balancer = Balancer(drill)
-    sound, failing = balancer.announce("shop-1"), balancer.announce("shop-2")
+    healthy, failing = balancer.announce("shop-1"), balancer.announce("shop-2")
     balancer.serves(2)
     failing.process.kill()
     balancer.serves(1)
 
     balancer.shows_error_of(failing)
-    drill.run("quorate health URL", {"URL": sound.url})
+    drill.run("quorate health URL", {"URL": healthy.url})
     drill.run("quorate health URL", {"URL": failing.url}, code=1)
 
     failing.process.start()

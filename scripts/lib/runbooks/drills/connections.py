@@ -6,7 +6,6 @@ import socket
 from launcher.processes import HOST
 
 from ..catalog import scene
-from ..cluster import metric
 from ..drill import Drill
 
 COUNT = """ss -Htn state established 'sport = :2379' | awk '{sub(/:[0-9]+$/, "", $4); print $4}' | sort | uniq -c | sort -rn | head"""
@@ -39,7 +38,7 @@ def a_client_leaks_connections(drill: Drill) -> None:
     site.start_all()
 
     def share() -> float:
-        return metric(node, "process_open_fds") / metric(node, "process_max_fds")
+        return node.metric("process_open_fds") / node.metric("process_max_fds")
 
     def use_up() -> list[socket.socket]:
         connections = []

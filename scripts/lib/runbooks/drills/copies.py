@@ -4,7 +4,7 @@ import shutil
 from pathlib import Path
 
 from ..catalog import scene
-from ..cluster import Site, metric, must_put, put
+from ..cluster import Site
 from ..drill import Drill
 
 
@@ -14,7 +14,7 @@ def the_directory_is_gone(drill: Drill) -> None:
     backups.mkdir()
     site = drill.site({"backup-dir": backups, "backup-interval": "2s"}).start_all()
     backups.rename(drill.folder / "unmounted")
-    drill.wait("a backup has failed", lambda: put(site.leader(), "key") and metric(site.leader(), "quorate_backup_failures_total") > 0)
+    drill.wait("a backup has failed", lambda: site.leader().put("key").is_ok and site.leader().metric("quorate_backup_failures_total") > 0)
 
     drill.finds("backups-fail")
     drill.shows("quorate status", "cannot save scheduled backups", pattern=str(backups))
@@ -32,13 +32,13 @@ def the_directory_of_the_log_is_gone(drill: Drill) -> None:
     site = drill.site({"audit-log": folder / "audit.jsonl"}, size=1).start_all()
     node = site.nodes[0]
     shutil.rmtree(folder)
-    drill.wait("lines are dropped", lambda: put(node, "key") and metric(node, "quorate_audit_dropped_lines_total") > 0)
+    drill.wait("lines are dropped", lambda: node.put("key").is_ok and node.metric("quorate_audit_dropped_lines_total") > 0)
 
     drill.check("No such file" in drill.logged(node.process, "cannot write the audit log"), "the log lacks the reason")
     drill.run("quorate history KEY", {"KEY": "key"})
 
     folder.mkdir()
-    drill.wait("lines are written again", lambda: put(node, "key") and any(file.stat().st_size for file in folder.iterdir()))
+    drill.wait("lines are written again", lambda: node.put("key").is_ok and any(file.stat().st_size for file in folder.iterdir()))
     drill.ends_well(voters=1)
 
 
@@ -51,7 +51,7 @@ class Archive:
         self._folder.mkdir()
         self.url = f"file://{self._folder}"
         self.site: Site = drill.site({"archive": self.url}).start_all()
-        must_put(self.site.leader(), "key")
+        self.site.leader().must_put("key")
         drill.shows("quorate status", "has revision")
 
     def fail(self) -> None:
@@ -59,7 +59,7 @@ class Archive:
         self._folder.rename(self._away)
         self._folder.touch()
 
-    def mend(self) -> None:
+    def repair(self) -> None:
         self._folder.unlink()
         self._away.rename(self._folder)
 
@@ -68,13 +68,13 @@ class Archive:
 def the_store_fails(drill: Drill) -> None:
     archive = Archive(drill)
     archive.fail()
-    must_put(archive.site.leader(), "key")
+    archive.site.leader().must_put("key")
 
     drill.finds("archive")
     drill.shows("quorate status", "The archive fails")
 
     drill.run("quorate snapshot save backup.db")
-    archive.mend()
+    archive.repair()
     drill.shows("quorate status", "has revision")
     drill.ends_well()
 
@@ -100,14 +100,14 @@ def a_client_compacts_during_an_outage(drill: Drill) -> None:
     archive = Archive(drill)
     leader = archive.site.leader()
     archive.fail()
-    must_put(leader, "key")
+    leader.must_put("key")
     # The leader keeps what it has tried to upload, so only later revisions can be missed.
-    drill.wait("an upload has failed", lambda: metric(leader, "quorate_archive_failures_total") > 0)
+    drill.wait("an upload has failed", lambda: leader.metric("quorate_archive_failures_total") > 0)
     for _ in range(10):
-        must_put(leader, "key")
+        leader.must_put("key")
     drill.do('quorate compact --physical "$(quorate get key -w json | jq .header.revision)"')
-    archive.mend()
-    drill.wait("there is a gap", lambda: metric(leader, "quorate_archive_gaps_total") > 0)
+    archive.repair()
+    drill.wait("there is a gap", lambda: leader.metric("quorate_archive_gaps_total") > 0)
 
     drill.logged(leader.process, "The archive lacks revisions")
     # Two rows: before the gap, and after it.
@@ -127,14 +127,14 @@ def _pair(drill: Drill) -> tuple[Site, Site]:
 
 def _follows(drill: Drill, primary: Site, key: str) -> None:
     primary.wait_until_ready()
-    must_put(primary.nodes[0], key)
+    primary.nodes[0].must_put(key)
     drill.wait(f"the standby has {key}", lambda: drill.attempt(f"quorate get {key} --consistency s").code == 0)
     drill.shows("quorate status", "following", pattern=" 0 behind")
     drill.ends_well(voters=1, takes_writes=False)
 
 
 def _lags(drill: Drill, standby: Site, reason: str) -> None:
-    drill.wait("the lag grows", lambda: metric(standby.nodes[0], "quorate_standby_lag_seconds") > 2)
+    drill.wait("the lag grows", lambda: standby.nodes[0].metric("quorate_standby_lag_seconds") > 2)
     drill.finds("standby")
     drill.shows("quorate status", "cannot follow its source", reason)
 

@@ -3,10 +3,11 @@
 import re
 import shutil
 
+from launcher.disk import MEGABYTE
 from launcher.node import Node
 
 from ..catalog import scene
-from ..cluster import MEGABYTE, Site, member_id, metric, must_put, put
+from ..cluster import Site
 from ..drill import Drill
 from .space import compact
 
@@ -20,7 +21,7 @@ NO_HARDWARE = "the damage is made in a file"
 
 def _write_values(node: Node) -> None:
     for number in range(VALUES):
-        must_put(node, f"key/{number}", MEGABYTE)
+        node.must_put(f"key/{number}", MEGABYTE)
 
 
 def _damage(drill: Drill, site: Site, node: Node) -> None:
@@ -39,7 +40,7 @@ def _damage_only_copy(drill: Drill) -> tuple[Site, Node]:
     first_segment = min(node.data.glob("wal/*.wal"))
     _write_values(node)
     # The node would rebuild its store from a whole log.
-    drill.wait("the log is purged", lambda: put(node, "filler", MEGABYTE) and not first_segment.exists(), poll_seconds=0)
+    drill.wait("the log is purged", lambda: node.put("filler", MEGABYTE).is_ok and not first_segment.exists(), poll_seconds=0)
     _damage(drill, site, node)
     site.start_node(node)
     drill.finds("store-damaged", node)
@@ -84,7 +85,7 @@ def the_only_copy_is_salvaged(drill: Drill) -> None:
     member = f"--name {node.name} --initial-advertise-peer-urls {node.peer_url} --initial-cluster {node.name}={node.peer_url}"
     drill.do(f"quorate snapshot restore salvaged.db --data-dir {node.data} {member}")
     site.start_all()
-    must_put(node, "key/0")
+    node.must_put("key/0")
     drill.ends_well(voters=1)
     drill.do(f"quorate get key/{VALUES - 1} >/dev/null")
 
@@ -93,15 +94,15 @@ def _write_and_stop(drill: Drill, site: Site, value: str) -> None:
     """Starts the cluster, and writes `key`. Its log always ends at the same index, term and leader, so that Raft sees no difference."""
     site.start_all()
     first, second, last = site.nodes
-    while metric(site.leader(), "quorate_raft_term") < LAST_TERM - 1:
-        drill.do(f"quorate move-leader {member_id(last if site.leader() is second else second)}")
-    drill.do(f"quorate move-leader {member_id(first)}")
+    while site.leader().metric("quorate_raft_term") < LAST_TERM - 1:
+        drill.do(f"quorate move-leader {(last if site.leader() is second else second).member_id()}")
+    drill.do(f"quorate move-leader {first.member_id()}")
     drill.do(f"quorate put key {value}")
-    while metric(first, "quorate_raft_last_index") < LAST_INDEX:
+    while first.metric("quorate_raft_last_index") < LAST_INDEX:
         # An entry without a revision.
         first.call("kv/deleterange", {"key": "AA=="}).json()
-    drill.wait("the last member has applied all", lambda: metric(last, "etcd_server_proposals_applied_total") >= LAST_INDEX)
-    drill.check(metric(last, "quorate_raft_term") == LAST_TERM, "an election has disturbed the forgery")
+    drill.wait("the last member has applied all", lambda: last.metric("etcd_server_proposals_applied_total") >= LAST_INDEX)
+    drill.check(last.metric("quorate_raft_term") == LAST_TERM, "an election has disturbed the forgery")
     site.stop(last)
     site.kill()
 
@@ -130,10 +131,10 @@ def a_member_has_the_store_of_another_past(drill: Drill) -> None:
     odd = _forge(drill, site)
     for node in site.nodes:
         site.start_node(node, {"corrupt-check-time": "2s"})
-    drill.wait("the alarm is raised", lambda: metric(site.nodes[0], "quorate_alarms", "CORRUPT") > 0)
+    drill.wait("the alarm is raised", lambda: site.nodes[0].metric("quorate_alarms", "CORRUPT") > 0)
 
     drill.finds("data-differ", odd)
-    culprit = member_id(odd)
+    culprit = odd.member_id()
     drill.shows("quorate status", pattern=f"quorate member remove {culprit}")
     drill.shows("quorate alarm list", "CORRUPT", pattern=str(int(culprit, 16)))
     drill.shows("quorate member list", pattern=f"{culprit} .* {odd.name} ")

@@ -4,20 +4,21 @@ import os
 import shutil
 import signal
 
+from launcher.disk import MEGABYTE, Disk
 from launcher.node import Node
 
 from ..catalog import scene
-from ..cluster import MEGABYTE, Site, Volume, member_id, metric, put
+from ..cluster import Site
 from ..drill import Drill
 
 FULL = r" 100% "
 
 
-def _write_to_full_disks(leader: Node, disks: list[Volume]) -> None:
+def _write_to_full_disks(leader: Node, disks: list[Disk]) -> None:
     """Like another program, this takes the space that a node frees by deleting its reserve."""
     for disk in disks:
         disk.fill()
-    put(leader, "large", MEGABYTE)
+    leader.put("large", MEGABYTE)
 
 
 @scene("QuorateWritesBlocked", needs_root=True)
@@ -29,7 +30,7 @@ def the_disks_of_both_followers_are_full(drill: Drill) -> None:
 
     def is_blocked() -> bool:
         _write_to_full_disks(leader, [disks[node] for node in followers])
-        return metric(leader, "quorate_autopilot_failure_tolerance") < 0
+        return leader.metric("quorate_autopilot_failure_tolerance") < 0
 
     drill.wait("a majority stores nothing", is_blocked, poll_seconds=0)
 
@@ -43,7 +44,7 @@ def the_disks_of_both_followers_are_full(drill: Drill) -> None:
     drill.ends_well()
 
 
-def _with_log_elsewhere(drill: Drill) -> tuple[Site, Node, Volume]:
+def _with_log_elsewhere(drill: Drill) -> tuple[Site, Node, Disk]:
     """The last member never leads for long, and only its store is on the disk."""
     site = drill.site()
     node = site.nodes[2]
@@ -56,7 +57,7 @@ def _with_log_elsewhere(drill: Drill) -> tuple[Site, Node, Volume]:
 
 
 def _is_not_applying(node: Node) -> bool:
-    return metric(node, "etcd_server_proposals_committed_total") > metric(node, "etcd_server_proposals_applied_total") + 3
+    return node.metric("etcd_server_proposals_committed_total") > node.metric("etcd_server_proposals_applied_total") + 3
 
 
 @scene("QuorateStoreStalled", needs_root=True)
@@ -83,7 +84,7 @@ def the_disk_of_a_store_is_stuck(drill: Drill) -> None:
     site, node, disk = _with_log_elsewhere(drill)
     leader = site.leader()
     disk.freeze()
-    drill.wait("the store applies nothing", lambda: put(leader, "large", MEGABYTE) and _is_not_applying(node), poll_seconds=0)
+    drill.wait("the store applies nothing", lambda: leader.put("large", MEGABYTE).is_ok and _is_not_applying(node), poll_seconds=0)
 
     drill.finds("disk-stalled", node)
     drill.instead("dmesg", "a frozen file system leaves no message")
@@ -110,13 +111,13 @@ def the_leader_syncs_slowly(drill: Drill) -> None:
     tracer.may_exit = True
     writer = drill.processes.start("writer", "sh", "-c", "while :; do quorate put key value; sleep 0.2; done", ETCDCTL_ENDPOINTS=other.client_url)
     syncs = "etcd_disk_wal_fsync_duration_seconds"
-    drill.wait("syncs are slow", lambda: metric(node, f"{syncs}_sum") > 2)
+    drill.wait("syncs are slow", lambda: node.metric(f"{syncs}_sum") > 2)
 
     drill.finds("disk-slow", node)
     drill.shows("iostat -x 1 2", "%util", "f_await")
     drill.shows("pidstat -d 1 2", pattern=rf" {other.process.pid} ")
 
-    drill.run("quorate move-leader ID", {"ID": member_id(other)})
+    drill.run("quorate move-leader ID", {"ID": other.member_id()})
     drill.check(site.leader() is other, "the leadership has not moved")
     writer.kill()
     site.stop(node)

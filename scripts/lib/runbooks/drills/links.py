@@ -5,11 +5,10 @@ import signal
 import time
 from dataclasses import dataclass
 
-from launcher.node import Node
-from outages.network import Flaw
+from launcher.network import Flaw
 
 from ..catalog import scene
-from ..cluster import Site, member_id, metric, put
+from ..cluster import Site
 from ..drill import Drill
 
 
@@ -21,23 +20,17 @@ class Bursts(Flaw):
         return time.monotonic() % 3 < 2
 
 
-def _cut(site: Site, node: Node, *others: Node) -> None:
-    for other in others:
-        site.impair(node, other, Flaw(bytes_max=0))
-        site.impair(other, node, Flaw(bytes_max=0))
-
-
 @scene("QuorateMemberBehind", needs_root=True)
 def a_firewall_closes_a_peer_port(drill: Drill) -> None:
     site = drill.site(has_network=True).start_all()
     leader, node = site.leader(), site.followers()[0]
     site.close_peer_port(node)
-    drill.wait("the leader finds a member unhealthy", lambda: metric(leader, "quorate_autopilot_healthy") == 0)
+    drill.wait("the leader finds a member unhealthy", lambda: leader.metric("quorate_autopilot_healthy") == 0)
 
     drill.finds("peer-port-closed", node)
     drill.shows("quorate cluster autopilot", "unreachable", pattern=f"{node.name} .*unreachable")
 
-    site.mend_network()
+    site.repair()
     drill.ends_well()
 
 
@@ -48,7 +41,7 @@ def a_member_no_longer_exists(drill: Drill) -> None:
     site.start_node(gone)
     site.wait_for(gone)
     gone.process.kill()
-    drill.wait("the leader finds a member unhealthy", lambda: metric(site.leader(), "quorate_autopilot_healthy") == 0)
+    drill.wait("the leader finds a member unhealthy", lambda: site.leader().metric("quorate_autopilot_healthy") == 0)
 
     shown = drill.shows("quorate cluster autopilot", "unreachable", pattern=r"\| \w+ .*unreachable")
     drill.run("quorate member remove ID", {"ID": re.findall(r"\| (\w+) .*unreachable", shown)[0]})
@@ -62,12 +55,12 @@ def a_link_loses_packets(drill: Drill) -> None:
     site.own_flags[node] = {"leader-priority": 0}
     site.start_all()
     drill.wait("another member leads", lambda: site.leader() is not node)
-    to = member_id(node)
-    # On both links, or else the leader would hand over to the member with the sound one.
+    to = node.member_id()
+    # On both links, or else the leader would hand over to the member with the healthy one.
     for source in site.nodes[:2]:
         site.impair(source, node, Bursts())
     failures = "etcd_network_peer_sent_failures_total"
-    drill.wait("heartbeats fail", lambda: any(metric(sender, failures, f'To="{to}"') >= 2 for sender in site.nodes[:2]))
+    drill.wait("heartbeats fail", lambda: any(sender.metric(failures, f'To="{to}"') >= 2 for sender in site.nodes[:2]))
 
     drill.shows("quorate member list", pattern=f"{to} .* {node.name} ")
     # On the leader's machine.
@@ -75,10 +68,10 @@ def a_link_loses_packets(drill: Drill) -> None:
     drill.shows("ping -c 25 -i 0.2 HOST", fill=ping, pattern=r" [1-9][\d.]*% packet loss")
     drill.run("quorate status")
 
-    site.mend_network()
+    site.repair()
     drill.ends_well()
     other = site.followers()[0]
-    drill.run("quorate move-leader ID", {"ID": member_id(other)})
+    drill.run("quorate move-leader ID", {"ID": other.member_id()})
     drill.check(site.leader() is other, "the leadership has not moved")
     drill.ends_well()
 
@@ -87,11 +80,11 @@ def a_link_loses_packets(drill: Drill) -> None:
 def leaders_lose_their_link_or_pause(drill: Drill) -> None:
     site = drill.site(has_network=True).start_all()
     first = site.leader()
-    _cut(site, first, site.followers()[0])
+    site.cut_links(first, site.followers()[0])
     drill.logged(first.process, "transferring leadership, because")
-    site.mend_network()
+    site.repair()
     site.wait_until_ready()
-    while metric(first, "etcd_server_leader_changes_seen_total") <= 4:
+    while first.metric("etcd_server_leader_changes_seen_total") <= 4:
         _pause_leader(drill, site)
 
     drill.shows("quorate status", "UP")
@@ -115,21 +108,21 @@ def _pause_leader(drill: Drill, site: Site) -> None:
 @scene("QuorateCallsFail", "curl", needs_root=True)
 def clients_use_a_member_that_is_cut_off(drill: Drill) -> None:
     site = drill.site(has_network=True).start_all()
-    node, other = site.followers()
-    _cut(site, node, other, site.leader())
+    node = site.followers()[0]
+    site.cut_links(node)
 
     def has_failed_calls() -> bool:
         drill.attempt(f"ETCDCTL_ENDPOINTS={node.client_url} quorate put key value --command-timeout 2s")
-        return metric(node, "grpc_server_handled_total", 'grpc_code="Unavailable"') > 0
+        return node.metric("grpc_server_handled_total", 'grpc_code="Unavailable"') > 0
 
     drill.wait("calls end with Unavailable", has_failed_calls)
     drill.shows("curl 'http://NODE:2379/readyz?verbose'", "[-]", fill={"NODE": node.host})
     drill.finds("member-unreachable", node)
-    drill.check(metric(node, drill.runbook.quote("quorate_requests_waiting_for_memory")) == 0, "requests wait for memory")
+    drill.check(node.metric(drill.runbook.quote("quorate_requests_waiting_for_memory")) == 0, "requests wait for memory")
 
     site.stop(node)
     drill.do("quorate put moved yes")
-    site.mend_network()
+    site.repair()
     site.start_node(node)
     drill.ends_well()
-    drill.check(put(node, "key"), "the member still fails calls")
+    drill.check(node.put("key").is_ok, "the member still fails calls")

@@ -3,7 +3,6 @@
 import signal
 
 from ..catalog import scene
-from ..cluster import member_id, metric, must_put, put
 from ..drill import Drill
 
 REMOVE_N3 = """quorate member remove "$(quorate member list -w simple | awk -F', ' '$3 == "n3" {print $1}')\""""
@@ -18,7 +17,7 @@ def two_members_die(drill: Drill) -> None:
     drill.wait("the survivor has the key", lambda: drill.attempt(f"ETCDCTL_ENDPOINTS={survivor.client_url} quorate get kept").code == 0)
     for node in dead:
         node.process.kill()
-    drill.wait("there is no leader", lambda: metric(survivor, "etcd_server_has_leader") == 0)
+    drill.wait("there is no leader", lambda: survivor.metric("etcd_server_has_leader") == 0)
 
     drill.finds("no-leader")
     drill.finds("member-down", *dead)
@@ -36,7 +35,7 @@ def a_machine_is_lost(drill: Drill) -> None:
     site = drill.site().start_all()
     lost = site.nodes[2]
     lost.process.kill()
-    drill.wait("no failure is tolerated", lambda: metric(site.leader(), "quorate_autopilot_failure_tolerance") == 0)
+    drill.wait("no failure is tolerated", lambda: site.leader().metric("quorate_autopilot_failure_tolerance") == 0)
 
     drill.finds("member-down", lost)
     drill.shows("quorate cluster autopilot", "unreachable", "NEXT", pattern=r"n3 .*unreachable.*\| \w[^|]*\|\n")
@@ -67,7 +66,7 @@ def autopilot_has_removed_it(drill: Drill) -> None:
     site.start_node(spare)
     site.wait_for(spare)
     node = next(node for node in site.followers() if node is not spare)
-    former = member_id(node)
+    former = node.member_id()
     node.process.kill()
 
     def is_removed() -> bool:
@@ -87,11 +86,11 @@ def a_disk_fails(drill: Drill) -> None:
     node = site.nodes[2]
     disk = site.give_disk(node)
     site.start_all()
-    must_put(site.nodes[0], "kept")
+    site.nodes[0].must_put("kept")
     node.process.may_exit = True
     # From now on, each operation ends with an I/O error.
     disk.cut()
-    drill.wait("the node has exited", lambda: put(site.nodes[0], "key") and node.process.has_exited())
+    drill.wait("the node has exited", lambda: site.nodes[0].put("key").is_ok and node.process.has_exited())
     codes = [node.process.exit_code, site.start_in_vain(node), site.start_in_vain(node)]
 
     drill.check(codes == [1, 1, 1], f"the exit codes after a disk error are {codes}")
@@ -110,7 +109,7 @@ def one_member_has_another_flag(drill: Drill) -> None:
     odd = site.nodes[2]
     site.own_flags[odd] = {"max-txn-ops": 256}
     site.start_all()
-    drill.wait("the metric has the finding", lambda: metric(odd, "quorate_findings", 'code="settings-differ"') > 0)
+    drill.wait("the metric has the finding", lambda: odd.metric("quorate_findings", 'code="settings-differ"') > 0)
 
     drill.finds("settings-differ")
     drill.shows("quorate status", "--max-txn-ops", pattern=f"256.*{odd.name}|{odd.name}.*256")

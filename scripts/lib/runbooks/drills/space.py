@@ -3,10 +3,10 @@
 import json
 from itertools import count
 
+from launcher.disk import MEGABYTE, Disk
 from launcher.node import Node
 
 from ..catalog import scene
-from ..cluster import MEGABYTE, Volume, member_id, metric, must_put, put
 from ..drill import Drill
 
 QUOTA_BYTES = 10 * MEGABYTE
@@ -22,7 +22,7 @@ def compact(drill: Drill) -> None:
 def nobody_compacts(drill: Drill) -> None:
     site = drill.site({"quota-backend-bytes": QUOTA_BYTES}).start_all()
     for _ in range(17):
-        must_put(site.nodes[0], "app/state", MEGABYTE // 2)
+        site.nodes[0].must_put("app/state", MEGABYTE // 2)
 
     drill.finds("quota-fills-up")
     drill.shows("quorate status", "STORE")
@@ -41,7 +41,7 @@ def nobody_compacts(drill: Drill) -> None:
 def the_quota_is_used_up(drill: Drill) -> None:
     site = drill.site({"quota-backend-bytes": QUOTA_BYTES}).start_all()
     leader, numbers = site.leader(), count()
-    drill.wait("a write is rejected", lambda: not put(leader, f"junk/{next(numbers)}", MEGABYTE), poll_seconds=0)
+    drill.wait("a write is rejected", lambda: not leader.put(f"junk/{next(numbers)}", MEGABYTE).is_ok, poll_seconds=0)
 
     drill.shows("quorate alarm list", "NOSPACE")
     drill.finds("quota-full")
@@ -51,22 +51,22 @@ def the_quota_is_used_up(drill: Drill) -> None:
     drill.ends_well()
 
 
-def _with_junk(drill: Drill, megabytes: int) -> tuple[Node, Volume]:
+def _with_junk(drill: Drill, megabytes: int) -> tuple[Node, Disk]:
     # Alone, because the leader of a larger cluster may hand over.
     site = drill.site(size=1)
     node = site.nodes[0]
     disk = site.give_disk(node)
     site.start_all()
     for number in range(megabytes):
-        must_put(node, f"junk/{number}", MEGABYTE)
+        node.must_put(f"junk/{number}", MEGABYTE)
     drill.wait("the node has its reserve", (node.data / "store.reserve").exists)
     return node, disk
 
 
 def _shows_full_disk(drill: Drill, node: Node) -> None:
-    drill.wait("the alarm is raised", lambda: not put(node, "key") and metric(node, "quorate_alarms", "NOSPACE") > 0)
+    drill.wait("the alarm is raised", lambda: not node.put("key").is_ok and node.metric("quorate_alarms", "NOSPACE") > 0)
     drill.check(drill.runbook.quote("database space exceeded") in drill.attempt("quorate put key value").text, "the error is another one")
-    drill.shows("quorate alarm list", "NOSPACE", pattern=str(int(member_id(node), 16)))
+    drill.shows("quorate alarm list", "NOSPACE", pattern=str(int(node.member_id(), 16)))
     drill.finds("disk-full", node)
     drill.shows("df -h DIR", fill={"DIR": node.data}, pattern=r" (9\d|100)% ")
 
@@ -82,7 +82,7 @@ def the_disk_of_the_leader_is_full(drill: Drill) -> None:
     drill.run("quorate del PREFIX --prefix", {"PREFIX": "junk/"})
     compact(drill)
     drill.run("quorate defrag --cluster")
-    drill.wait("writes resume", lambda: put(node, "key"))
+    drill.wait("writes resume", lambda: node.put("key").is_ok)
     drill.finds("disk-fills-up", node)
     disk.free()
     drill.ends_well(voters=1)

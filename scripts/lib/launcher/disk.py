@@ -1,4 +1,4 @@
-"""ext4 on a loop device, whose power can be cut.
+"""ext4 on a loop device, which can be filled, frozen or lose its power.
 
 A cut shuts the file system down without writing its journal or its dirty pages. What the device has received stays, as on a disk
 without a volatile cache.
@@ -7,12 +7,14 @@ without a volatile cache.
 import ctypes
 import fcntl
 import os
+import shutil
 import struct
 from pathlib import Path
 from random import Random
 
-from launcher.processes import Failure, output_of
+from .processes import Failure, Processes, Undecided, output_of
 
+MEGABYTE = 1_000_000
 IMAGE_BYTES = 1 << 30
 PAGE_BYTES = 4096
 EXT4_IOC_SHUTDOWN = 0x8004587D
@@ -22,17 +24,16 @@ SYNCED = b"synced  "
 UNSYNCED = b"unsynced"
 
 
-class Undecided(Exception):
-    """The run cannot prove anything, which is not the fault of a node."""
-
-
 class Disk:
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, processes: Processes) -> None:
         self.folder = folder
         self._image = folder.with_suffix(".image")
         self._control = folder / "control"
-
-    def create(self) -> None:
+        self._filler = folder / "old-backups"
+        self._is_frozen = False
+        self._processes = processes
+        # Cleanups run in reverse, so all processes have ended before this one runs.
+        processes.cleanups.insert(0, self.unmount)
         self.folder.mkdir()
         with self._image.open("xb") as image:
             image.truncate(IMAGE_BYTES)
@@ -44,6 +45,43 @@ class Disk:
         """Also frees the loop device."""
         if self.folder.is_mount():
             _run("umount", self.folder)
+
+    @property
+    def available_bytes(self) -> int:
+        """As `df` shows them: without the blocks that ext4 keeps for root."""
+        return shutil.disk_usage(self.folder).free
+
+    def fill_as_user(self) -> None:
+        with self._filler.open("ab") as filler:
+            os.posix_fallocate(filler.fileno(), 0, self.available_bytes)
+
+    def fill(self) -> None:
+        """Also takes the blocks that are kept for root, as which the nodes run here."""
+        with self._filler.open("ab") as filler:
+            step = 1 << 28
+            while step >= 4096:
+                try:
+                    os.posix_fallocate(filler.fileno(), os.fstat(filler.fileno()).st_size, step)
+                except OSError:
+                    step //= 4
+
+    def free(self) -> None:
+        self._filler.unlink()
+
+    def free_until(self, available_bytes: int) -> None:
+        while self.available_bytes < available_bytes:
+            os.truncate(self._filler, self._filler.stat().st_size - MEGABYTE)
+
+    def freeze(self) -> None:
+        # Before the processes are killed, which cannot end while they wait for it.
+        self._processes.cleanups.append(self.thaw)
+        output_of(["fsfreeze", "--freeze", self.folder])
+        self._is_frozen = True
+
+    def thaw(self) -> None:
+        if self._is_frozen:
+            output_of(["fsfreeze", "--unfreeze", self.folder])
+        self._is_frozen = False
 
     def write_some_pages(self, random: Random) -> None:
         """Does what the kernel may do at any time, in any order."""

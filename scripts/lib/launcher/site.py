@@ -1,0 +1,146 @@
+"""A cluster for drills: what faults and operators can do to its processes, disks and links."""
+
+import shutil
+import signal
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from .client import Response
+from .cluster import Cluster
+from .disk import Disk
+from .network import CLIENT_PORT, PEER_PORT, Flaw, Network, address
+from .node import CALL_SECONDS_MAX, Flags, Node
+from .processes import Failure, Processes, require_free
+
+Self = TypeVar("Self", bound="Site")
+
+
+class Site(Cluster):
+    """Nodes listen on free ports of the loopback address or, with a network, each in its namespace."""
+
+    call_seconds_max: float = CALL_SECONDS_MAX
+
+    def __init__(self, processes: Processes, node_command: list[str], names: list[str], network: Network | None = None) -> None:
+        super().__init__(processes, node_command, [])
+        # For later starts: the flags of all nodes, further flags of single nodes, and prefixes of their commands.
+        self.flags: Flags = {}
+        self.own_flags: dict[Node, Flags] = {}
+        self.wrappers: dict[Node, list[str]] = {}
+        self.disks: dict[Node, Disk] = {}
+        self._network = network
+        self._founders = [self.add(name) for name in names]
+        processes.cleanups.append(self.repair)
+
+    def add(self, name: str) -> Node:
+        if self._network:
+            member = len(self.nodes)
+            node = Node(self.processes.add(name), self.processes.folder / name, CLIENT_PORT, PEER_PORT, None, address(member))
+            self.wrappers[node] = self._network.enter(member)
+        else:
+            node = Node.on_free_ports(name, self.processes)
+        node.call_seconds_max = self.call_seconds_max
+        self.nodes.append(node)
+        return node
+
+    @property
+    def endpoints(self) -> str:
+        return ",".join(node.client_url for node in self.nodes)
+
+    def followers(self) -> list[Node]:
+        leader = self.leader()
+        return [node for node in self.nodes if node is not leader]
+
+    def answer(self, node: Node, method: str, request: object, is_final: Callable[[Response], bool]) -> Any:
+        """Makes a call that must succeed. Repeats it during a start or an election, except after an error that `is_final`."""
+        what = f"{node.name} answers {method}"
+        response = self.poll(what, lambda: node.call(method, request), lambda response: not response.is_outage or is_final(response))
+        if not response.is_ok:
+            raise Failure(f"{what} with {response}")
+        return response.json()
+
+    def launch(self) -> None:
+        """Starts all nodes without waiting, since a standby never becomes ready."""
+        for node in self.nodes:
+            self.start_node(node)
+
+    def start_all(self: Self) -> Self:  # noqa: PYI019 - typing.Self needs Python 3.11
+        self.launch()
+        self.wait_until_ready()
+        return self
+
+    def start_node(self, node: Node, changes: Flags | None = None) -> None:
+        if not self._network:
+            require_free(node.host, node.client_port, node.peer_port)
+        flags = self.flags | self.own_flags.get(node, {}) | (changes or {})
+        node.process.command = [*self.wrappers.get(node, []), *self.command_of(node, flags)]
+        node.process.start()
+
+    def restart(self, node: Node, changes: Flags | None = None) -> None:
+        self.stop(node)
+        self.start_node(node, changes)
+        self.wait_for(node)
+
+    def crash(self, node: Node) -> None:
+        node.process.kill()
+        self.start_node(node)
+
+    def stop_all(self, is_one_at_a_time: bool = False) -> None:
+        if not is_one_at_a_time:
+            self._signal_all(signal.SIGTERM)
+        for node in self.nodes:
+            if is_one_at_a_time:
+                self.stop(node)
+            self.wait_until(f"{node.name} has stopped", node.process.has_exited)
+
+    def kill(self) -> None:
+        # Otherwise the other nodes would go on while the first one is awaited.
+        self._signal_all(signal.SIGKILL)
+        super().kill()
+
+    def wipe(self) -> None:
+        self.kill()
+        for node in self.nodes:
+            if node.data.exists():
+                shutil.rmtree(node.data)
+
+    def give_disk(self, node: Node) -> Disk:
+        """Gives a node that has not started yet a file system of its own."""
+        disk = self.disks[node] = Disk(self.processes.folder / f"{node.name}-disk", self.processes)
+        node.data = disk.folder / node.name
+        return disk
+
+    def give_disks(self) -> None:
+        for node in self.nodes:
+            self.give_disk(node)
+
+    def impair(self, source: Node, destination: Node, flaw: Flaw) -> None:
+        if self._network is None:
+            raise Failure("this cluster has no network of its own")
+        self._network.impair(self.nodes.index(source), self.nodes.index(destination), flaw)
+
+    def impair_links(self, node: Node, flaw: Flaw, peer: Node | None = None) -> None:
+        """Impairs both directions between a node and one peer, or else all its peers."""
+        for other in [peer] if peer else self.nodes:
+            if other is not node:
+                self.impair(other, node, flaw)
+                self.impair(node, other, flaw)
+
+    def cut_links(self, node: Node, peer: Node | None = None) -> None:
+        self.impair_links(node, Flaw(bytes_max=0), peer)
+
+    def close_peer_port(self, node: Node) -> None:
+        for other in self.nodes:
+            if other is not node:
+                self.impair(other, node, Flaw(drops_calls=True))
+
+    def repair(self) -> None:
+        """Thaws all disks, and restores all links."""
+        for disk in self.disks.values():
+            disk.thaw()
+        if self._network:
+            self._network.repair()
+
+    def _signal_all(self, number: signal.Signals) -> None:
+        for node in self.nodes:
+            node.process.may_exit = True
+            node.process.send(number)
