@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 from kube import programs
@@ -11,7 +12,8 @@ from kube.kubeadm import Kubeadm
 from kube.logs import running
 from kube.store import Kind, Store
 from launcher import binaries
-from launcher.processes import ROOT, Failure, Processes, exit_on_signals, say
+from launcher.processes import ROOT, Processes, say
+from launcher.verdict import exit_code
 
 from .namespace import Namespace
 from .network import Network
@@ -19,14 +21,12 @@ from .pods.machine import Machine
 from .scenarios import SCENARIOS
 from .trial import RESULTS, Trial
 
-UNSHARE = ["unshare", "--net", "--mount"]
 
-
-def run(names: list[str], found: dict[str, Path]) -> None:
-    """The scenarios must have one family of addresses. `found` has the variables that name programs."""
+def run(python: list[str], names: list[str], found: dict[str, Path]) -> None:
+    """`python` enters the namespaces. The scenarios must have one family of addresses. `found` has the variables that name programs."""
     variables = {name: str(path) for name, path in found.items()} | {"PYTHONPATH": str(ROOT / "scripts/lib")}
     call = "import sys; from chart_trial.inside import main; main(sys.argv[1:])"
-    child = subprocess.Popen([*UNSHARE, sys.executable, "-B", "-c", call, *names], env=os.environ | variables)
+    child = subprocess.Popen([*python, "-c", call, *names], env=os.environ | variables)
     try:
         child.wait()
     finally:
@@ -36,19 +36,19 @@ def run(names: list[str], found: dict[str, Path]) -> None:
 
 def main(names: list[str]) -> None:
     """Only for `run`, because it changes the network that it finds."""
-    exit_on_signals()
+    sys.exit(exit_code(partial(_run_scenarios, names)))
+
+
+def _run_scenarios(names: list[str]) -> None:
     family = SCENARIOS[names[0]].family
-    try:
-        with running(f"chart-trial/kubernetes-ipv{family.version}") as processes:
-            network = Network(family, processes)
-            plane = _start_kubernetes(network, processes)
-            machine = Machine(plane, network, processes, RESULTS)
-            machine.start()
-            for name in names:
-                say(f"{name}: {SCENARIOS[name].run.__doc__}")
-                Trial(Namespace(name, plane, machine, processes), family).run(SCENARIOS[name].run)
-    except Failure as failure:
-        sys.exit(f"FAILED: {failure}")
+    with running(f"chart-trial/kubernetes-ipv{family.version}") as processes:
+        network = Network(family, processes)
+        plane = _start_kubernetes(network, processes)
+        machine = Machine(plane, network, processes, RESULTS)
+        machine.start()
+        for name in names:
+            say(f"{name}: {SCENARIOS[name].run.__doc__}")
+            Trial(Namespace(name, plane, machine, processes), family).run(SCENARIOS[name].run)
 
 
 def _start_kubernetes(network: Network, processes: Processes) -> ControlPlane:

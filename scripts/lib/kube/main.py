@@ -4,12 +4,13 @@ import argparse
 import math
 import os
 import subprocess
-import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
-from launcher import binaries
-from launcher.processes import ROOT, Failure, exit_on_signals, say
+from launcher import arguments, binaries
+from launcher.processes import ROOT, Failure, say
+from launcher.verdict import exit_code
 
 from . import manifests, preflight, programs, shop, trial
 from .faults import FAULTS, Fault
@@ -20,37 +21,34 @@ PAGE = "docs/how-to/namespace.md"
 
 
 def main(description: str) -> int:
-    args = _parse(description)
-    exit_on_signals()
-    try:
-        kubernetes = programs.kubernetes()
-        if args.command == "install":
-            programs.helm()
-        elif args.command == "manifests":
-            with trial.cluster_on(_kind("quorate"), kubernetes) as cluster:
-                _check_manifests(cluster, kubernetes)
-        elif args.command == "page":
-            with trial.cluster_on(_kind("quorate"), kubernetes) as cluster:
-                _run_page(cluster, kubernetes)
-        elif args.command == "preflight":
-            preflight.enter(kubernetes, binaries.quorate())
-        elif args.command == "up":
-            _keep_running(_kind(args.stores[0]), kubernetes)
-        elif args.command == "run":
-            _compare([_kind(name) for name in args.stores], kubernetes, _plan(args.faults, args.rounds), args.pods)
-    except (Failure, OSError) as failure:
-        print(f"FAILED: {failure}", file=sys.stderr)
-        return 1
-    return 0
+    return exit_code(partial(_run, _parse(description)))
+
+
+def _run(args: argparse.Namespace) -> None:
+    kubernetes = programs.kubernetes()
+    if args.command == "install":
+        programs.helm()
+    elif args.command == "manifests":
+        with trial.cluster_on(_kind("quorate"), kubernetes) as cluster:
+            _check_manifests(cluster, kubernetes)
+    elif args.command == "page":
+        with trial.cluster_on(_kind("quorate"), kubernetes) as cluster:
+            _run_page(cluster, kubernetes)
+    elif args.command == "preflight":
+        preflight.check(kubernetes)
+    elif args.command == "up":
+        _keep_running(_kind(args.stores[0]), kubernetes)
+    elif args.command == "run":
+        _compare([_kind(name) for name in args.stores], kubernetes, _plan(args.faults, args.rounds), args.pods)
 
 
 def _parse(description: str) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = arguments.parser(description)
     add = parser.add_argument
     add("command", nargs="?", default="run", choices=["run", "up", "manifests", "page", "preflight", "install"])
     add("--short", action="store_true", help="Quorate alone, and each fault once; the flags below take precedence")
-    add("--stores", type=_some_of(STORES), help="some of quorate,balancer,etcd; balancer is Quorate behind its balancer")
-    add("--faults", type=_some_of(FAULTS), help=f"some of {','.join(FAULTS)}")
+    add("--stores", type=arguments.some_of(STORES), help="some of quorate,balancer,etcd; balancer is Quorate behind its balancer")
+    add("--faults", type=arguments.some_of(FAULTS), help=f"some of {','.join(FAULTS)}")
     add("--rounds", type=_number(100), help="how often each fault happens, except long-pause (default: 3)")
     add("--pods", type=_number(1000), help="how many pods are replaced again and again (default: 20)")
     args = parser.parse_args()
@@ -61,17 +59,6 @@ def _parse(description: str) -> argparse.Namespace:
     args.rounds = args.rounds or (1 if args.short else 3)
     args.pods = args.pods or (3 if args.short else 20)
     return args
-
-
-def _some_of(known: Iterable[str]) -> Callable[[str], list[str]]:
-    def parse(text: str) -> list[str]:
-        names = list(dict.fromkeys(text.split(",")))
-        for name in names:
-            if name not in known:
-                raise argparse.ArgumentTypeError(f"{name!r} is none of {', '.join(known)}")
-        return names
-
-    return parse
 
 
 def _number(highest: int) -> Callable[[str], int]:

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from launcher import binaries
+from launcher import arguments, binaries
 from launcher.processes import ROOT, Failure, exit_on_signals, say, temporary_folder
 
 from . import long
@@ -39,7 +39,7 @@ def main(description: str) -> int:
 
 
 def _parse(description: str) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = arguments.parser(description)
     add = parser.add_argument
     add("form", nargs="?", default="compare", choices=["compare", "long"])
     add("--rows", help=f"some of the rows, with commas; for long, of {','.join(long.STEPS)}")

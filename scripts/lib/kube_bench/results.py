@@ -4,6 +4,7 @@ import json
 from pathlib import Path
 
 from launcher.processes import say
+from launcher.verdict import table
 
 THIS = "this"
 SIDES = ["etcd", "against", THIS]
@@ -39,13 +40,13 @@ class Results:
         sides = [side for side in SIDES if side in self.titles]
         others = [side for side in sides if side != THIS] if THIS in sides else []
         heading = ["row", "figure", *(self.titles[side] for side in sides), *(f"ratio to {self.titles[side]}" for side in others)]
-        lines = [heading, ["---"] * len(heading)]
+        lines = [heading]
         for row, figures in self.rows.items():
             for title, values in figures.items():
                 if values:
                     cells = [number(values[side]) if side in values else "" for side in sides]
                     lines.append([row, title, *cells, *(_ratio(values, side) for side in others)])
-        return "\n".join(f"| {' | '.join(line)} |" for line in lines)
+        return table(lines)
 
 
 def _ratio(values: dict[str, float], other: str) -> str:

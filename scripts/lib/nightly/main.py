@@ -11,8 +11,9 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from failover.main import Verdict
+from launcher.arguments import one_of
 from launcher.processes import ROOT, Failure, exit_on_signals, say
+from launcher.verdict import Verdict
 
 from . import journal, report
 from .execution import execute
@@ -132,20 +133,13 @@ def _parse() -> argparse.Namespace:
         prog="scripts/test nightly", description=DESCRIPTION, epilog=f"sections:{listed}", formatter_class=argparse.RawDescriptionHelpFormatter
     )
     add = parser.add_argument
-    add("sections", nargs="*", metavar="SECTION", type=_section, help="run only these sections (default: all)")
+    add("sections", nargs="*", metavar="SECTION", type=one_of([section.name for section in SECTIONS]), help="run only these sections (default: all)")
     add("--budget", type=budget, metavar="TIME", help="such as 90s, 20m or 1h30m (default: 2h)")
     add("--seed", type=int, metavar="N", help="repeats the choices of a run (default: random)")
     add("--resume", action="store_true", help="continue the last run of this code; finished steps keep their results")
     add("--complete", action="store_true", help="run every test and drill of the fixed lists, even beyond the budget")
     add("--plant", metavar="NAME", help="enable a mistake of tests/planted in the sections sim…; such a run never passes")
     return parser.parse_intermixed_args()
-
-
-def _section(name: str) -> str:
-    names = [section.name for section in SECTIONS]
-    if name not in names:
-        raise argparse.ArgumentTypeError(f"{name!r} is none of {', '.join(names)}")
-    return name
 
 
 def budget(text: str) -> int:

@@ -1,6 +1,6 @@
 """The table and the verdict of a run."""
 
-from failover.main import Verdict
+from launcher.verdict import Verdict
 
 from .journal import Journal, Record
 from .model import Section

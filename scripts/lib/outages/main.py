@@ -2,23 +2,20 @@
 
 import argparse
 import os
-import sys
 import time
-import traceback
 from collections.abc import Iterable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
-from failover.main import Verdict
-from launcher import binaries
+from launcher import arguments, binaries, namespaces
 from launcher.network import MEMBERS, Network
 from launcher.processes import (
     Failure,
-    exit_on_signals,
-    output_of,
     say,
     temporary_processes,
 )
+from launcher.verdict import Report, Verdict, Violation, conclude, table
 
 from . import survival
 from .faults import FAULTS, Fault
@@ -26,8 +23,6 @@ from .load import Load
 from .result import Result
 from .trio import Names, Trio
 
-# Has the ID of the process that has entered its own namespaces.
-UNSHARED = "QUORATE_OUTAGES_UNSHARED"
 # Has the directory of the installed clients.
 CLIENTS = "QUORATE_OUTAGES_CLIENTS"
 # The load runs for this long before the fault.
@@ -47,28 +42,11 @@ class Bench:
 
 
 def main(description: str) -> int:
-    args = _parse(description)
-    try:
-        violations = _run(args)
-    except SystemExit:
-        print("UNDECIDED: interrupted.")
-        return Verdict.UNDECIDED
-    except (Failure, OSError) as error:
-        print(f"UNDECIDED: {error}")
-        return Verdict.UNDECIDED
-    except Exception:  # noqa: BLE001 - Python's own exit code would mean that a guarantee was violated.
-        print(f"{traceback.format_exc()}UNDECIDED: the script has failed.")
-        return Verdict.UNDECIDED
-    print(f"FAILED: {'; '.join(violations)}." if violations else "PASSED: all checks succeeded.")
-    return Verdict.FAILED if violations else Verdict.PASSED
-
-
-def _parse(description: str) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = arguments.parser(description)
     mode = parser.add_mutually_exclusive_group()
     outages = [name for name in survival.OUTAGES if name != survival.CONTROL]
     mode.add_argument("--clients", nargs="*", choices=outages, help="compare which uses of clients survive these outages (default: all)")
-    mode.add_argument("--faults", type=_faults, default=list(FAULTS), metavar="A,B", help=f"some of {', '.join(FAULTS)}")
+    mode.add_argument("--faults", type=arguments.some_of(FAULTS), default=list(FAULTS), metavar="A,B", help=f"some of {', '.join(FAULTS)}")
     parser.add_argument("--etcd", action="store_true", help="run etcd too; its results do not change the verdict")
     parser.add_argument("--seconds", type=int, default=20, metavar="N", help="how long each fault lasts, 10 to 600 (default: 20)")
     parser.add_argument("--untimed", action="store_true", help="for a busy machine: any pause passes that ends before the fault does")
@@ -76,26 +54,20 @@ def _parse(description: str) -> argparse.Namespace:
     args = parser.parse_args()
     if not 10 <= args.seconds <= 600:
         parser.error("--seconds must be from 10 to 600")
-    return args
+    return conclude(partial(_run, args))
 
 
-def _faults(text: str) -> list[str]:
-    names = [name.strip() for name in text.split(",")]
-    for name in names:
-        if name not in FAULTS:
-            raise argparse.ArgumentTypeError(f"{name!r} is none of {', '.join(FAULTS)}")
-    return list(dict.fromkeys(names))
+def _find_programs(needs_etcd: bool, needs_clients: bool) -> dict[str, Path]:
+    programs = {"QUORATE_BINARY": binaries.quorate_for_chaos(), **({"ETCD": binaries.etcd()} if needs_etcd else {})}
+    return programs | ({CLIENTS: survival.install()} if needs_clients else {})
 
 
-def _run(args: argparse.Namespace) -> list[str]:
-    """Prints the table, and returns Quorate's violations."""
+def _run(args: argparse.Namespace, report: Report) -> None:
+    report.interruption = "interrupted."
     has_clients = args.clients is not None
-    _enter_namespaces(args.etcd or has_clients, has_clients)
-    exit_on_signals()
-    out = args.out or Path(f"quorate-chaos/outages-{time.strftime('%Y%m%d-%H%M%S')}")
-    out.mkdir(parents=True, exist_ok=True)
-    if any(out.iterdir()):
-        raise Failure(f"{out} is not empty")
+    namespaces.require_root("outages need root, for network namespaces and loop devices")
+    namespaces.enter(namespaces.NETWORK_AND_MOUNTS, partial(_find_programs, args.etcd or has_clients, has_clients))
+    out = report.create_folder(args.out, "outages")
     with temporary_processes("outages") as processes:
         network = Network(processes)
         bench = Bench(binaries.quorate_for_chaos(), network, Names(processes.folder), args.seconds, not args.untimed, out)
@@ -104,7 +76,8 @@ def _run(args: argparse.Namespace) -> list[str]:
         else:
             violations = _measure_pauses(bench, args.faults, binaries.etcd() if args.etcd else None)
     print(f"\nFiles: {out}")
-    return violations
+    if violations:
+        raise Violation(f"{'; '.join(violations)}.")
 
 
 def _measure_pauses(bench: Bench, names: list[str], etcd: Path | None) -> list[str]:
@@ -144,23 +117,7 @@ def _trial_of_clients(bench: Bench, name: str, store: str, command: list[str], e
 
 
 def _print_table(title: str, rows: list[list[str]]) -> None:
-    print(f"{title}:\n")
-    print("\n".join(f"| {' | '.join(row)} |" for row in [rows[0], ["---"] * len(rows[0]), *rows[1:]]))
-
-
-def _enter_namespaces(needs_etcd: bool, needs_clients: bool) -> None:
-    if os.environ.get(UNSHARED) == str(os.getpid()):
-        return
-    if os.geteuid() != 0:
-        raise Failure("outages need root, for network namespaces and loop devices")
-    # Building or fetching them needs the machine's network.
-    programs = {"QUORATE_BINARY": binaries.quorate_for_chaos(), **({"ETCD": binaries.etcd()} if needs_etcd else {})}
-    programs |= {CLIENTS: survival.install()} if needs_clients else {}
-    unshare = ["unshare", "--net", "--mount"]
-    # If unshare failed after the exec, its exit code would mean that a guarantee was violated.
-    output_of([*unshare, "true"])
-    variables = {name: str(path) for name, path in programs.items()} | {UNSHARED: str(os.getpid())}
-    os.execvpe("unshare", [*unshare, sys.executable, "-B", *sys.argv], os.environ | variables)
+    print(f"{title}:\n\n{table(rows)}")
 
 
 def _trial(bench: Bench, name: str, etcd: Path | None) -> tuple[str, str | None]:

@@ -1,32 +1,28 @@
 """Chooses the drills, runs them one at a time, and prints the table."""
 
-import argparse
 import os
 import shutil
 import sys
 import tempfile
 import time
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
-from launcher import binaries
+from launcher import arguments, binaries, namespaces
 from launcher.minio import FOREIGN_VARIABLES
 from launcher.network import Network
 from launcher.processes import (
     Failure,
-    Undecided,
-    exit_on_signals,
-    output_of,
     say,
     temporary_processes,
 )
+from launcher.verdict import Verdict, exit_code, table
 
 from . import book, drills
 from .book import Runbook
 from .catalog import NOT_PROVOKED, SCENES, Scene
 from .drill import Drill
-
-UNSHARED = "RUNBOOKS_UNSHARED"
 
 
 @dataclass(frozen=True)
@@ -39,12 +35,11 @@ class Bench:
 
 
 def main(description: str | None) -> int:
-    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = arguments.parser(description)
     parser.add_argument("--only", metavar="NAME,…", help="the runbooks to drill [default: all]")
     parser.add_argument("--list", action="store_true", help="only check that each runbook has a drill, and list them")
     parser.add_argument("--out", type=Path, metavar="DIR", help="keep the logs and commands of all drills there [default: of failed ones, in TMPDIR]")
     options = parser.parse_args()
-    exit_on_signals()
     drills.register()
     runbooks = book.read()
     if mismatches := _mismatches(runbooks):
@@ -57,13 +52,9 @@ def main(description: str | None) -> int:
     for heading, reason in NOT_PROVOKED.items():
         print(f"{heading} has no drill: {reason}")
     if options.list:
-        _print_table(["runbook", "needs"], [[runbook.name, ", ".join(_needs([runbook]))] for runbook in chosen])
+        print(table([["runbook", "needs"], *([runbook.name, ", ".join(_needs([runbook]))] for runbook in chosen)]))
         return 0
-    try:
-        return _run(chosen, options.out)
-    except (Failure, Undecided) as failure:
-        print(f"error: {failure}", file=sys.stderr)
-        return 2
+    return exit_code(partial(_run, chosen, options.out), "error", Verdict.UNDECIDED)
 
 
 def _mismatches(runbooks: list[Runbook]) -> list[str]:
@@ -85,30 +76,18 @@ def _run(runbooks: list[Runbook], out: Path | None) -> int:
         raise Failure(f"these programs are missing: {', '.join(missing)}")
     quorate = binaries.quorate_for_chaos()
     if "root" in needs:
-        _enter_namespaces(quorate)
+        namespaces.require_root("some of these drills need root, for network namespaces and loop devices: see --list")
+        namespaces.enter(namespaces.NETWORK_AND_MOUNTS, lambda: {"QUORATE_BINARY": quorate})
     began = time.monotonic()
     with temporary_processes("runbooks") as processes:
         network = Network(processes) if "root" in needs else None
         kept = out or Path(tempfile.gettempdir()) / f"quorate-runbooks-{os.getpid()}"
         bench = Bench(quorate, network, _environment(quorate, processes.folder), kept, out is not None)
         rows = [_drill(bench, runbook) for runbook in runbooks]
-    _print_table(["runbook", "time", "result"], rows)
+    print(table([["runbook", "time", "result"], *rows]))
     passed = sum(row[-1] == "passed" for row in rows)
     print(f"\n{passed} of {len(rows)} passed, in {time.monotonic() - began:.0f} s" + (f". Logs: {kept}" if kept.exists() else ""))
     return 0 if passed == len(rows) else 1
-
-
-def _enter_namespaces(quorate: Path) -> None:
-    """Mounts and routes then end with this process."""
-    if os.environ.get(UNSHARED) == str(os.getpid()):
-        return
-    if os.geteuid() != 0:
-        raise Failure("some of these drills need root, for network namespaces and loop devices: see --list")
-    unshare = ["unshare", "--net", "--mount"]
-    # If unshare failed after the exec, its exit code would mean that a drill has failed.
-    output_of([*unshare, "true"])
-    variables = {"QUORATE_BINARY": str(quorate), UNSHARED: str(os.getpid())}
-    os.execvpe("unshare", [*unshare, sys.executable, "-B", *sys.argv], os.environ | variables)
 
 
 def _environment(quorate: Path, folder: Path) -> dict[str, str]:
@@ -139,7 +118,3 @@ def _play(bench: Bench, runbook: Runbook, scene: Scene) -> str | None:
         if complaint or bench.keeps_all:
             processes.keep_logs(bench.out / runbook.name / scene.steps.__name__)
     return complaint
-
-
-def _print_table(titles: list[str], rows: list[list[str]]) -> None:
-    print("\n".join(f"| {' | '.join(row)} |" for row in [titles, ["---"] * len(titles), *rows]))

@@ -4,8 +4,8 @@ import argparse
 import unittest
 from itertools import count
 
-from failover.main import Verdict
 from launcher.processes import temporary_folder
+from launcher.verdict import Verdict
 from nightly import journal, report
 from nightly.execution import execute
 from nightly.journal import Journal, Record

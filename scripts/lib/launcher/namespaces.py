@@ -1,0 +1,34 @@
+"""Runs a drill in Linux namespaces of its own, so that its mounts and routes end with it."""
+
+import os
+import sys
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+from .processes import Failure, output_of
+
+# Set to the ID of the process that has entered its namespaces.
+ENTERED = "DRILL_UNSHARED"
+NETWORK_AND_MOUNTS = ["--net", "--mount"]
+
+
+def require_root(complaint: str) -> None:
+    if os.geteuid() != 0:
+        raise Failure(complaint)
+
+
+def python(flags: list[str]) -> list[str]:
+    """The command that starts Python in new namespaces. `flags` are those of `unshare`."""
+    # If unshare failed later, its exit code would mean that a guarantee was violated.
+    output_of(["unshare", *flags, "true"])
+    return ["unshare", *flags, sys.executable, "-B"]
+
+
+def enter(flags: list[str], find_programs: Callable[[], Mapping[str, Path]] = dict) -> None:
+    """Restarts this script in new namespaces, and returns when the restarted script gets here.
+
+    `find_programs` runs before the restart, while builds and downloads still have a network. It returns environment variables.
+    """
+    if os.environ.get(ENTERED) != str(os.getpid()):
+        variables = {name: str(path) for name, path in find_programs().items()} | {ENTERED: str(os.getpid())}
+        os.execvpe("unshare", [*python(flags), *sys.argv], os.environ | variables)
