@@ -9,5 +9,6 @@ mod cluster;
 mod common;
 mod embedding;
 mod log_suite;
+mod openraft_assumptions;
 mod tls;
 mod watch;

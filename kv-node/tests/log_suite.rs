@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 type Snapshot = openraft::alias::SnapshotOf<TypeConfig, ()>;
 
 #[derive(Clone, Default)]
-struct Plain {
+pub(crate) struct Plain {
     applied: Option<LogId>,
     membership: StoredMembership,
     /// Shared with the builder, because its snapshot becomes the current one of the state machine.
