@@ -257,7 +257,7 @@ async fn a_member_that_lost_its_data_is_not_let_in_under_its_old_id() {
     std::fs::remove_dir_all(&machines[2].dir).unwrap();
     let refused = refusal(machines[2].config("n2", static_list(&machines))).await;
     assert!(refused.contains("has already been bootstrapped"), "{refused}");
-    // The same directory is used again.
+    // The node reuses its data directory.
     nodes.push(start(machines[2].config("n2", dynamic(&machines, 3))).await);
     assert_ne!(nodes[2].node.identity().member_id, lost_id);
     stop_all(nodes).await;

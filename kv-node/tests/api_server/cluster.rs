@@ -326,7 +326,7 @@ async fn no_change_of_members_relies_on_one_that_is_silent() {
     let unhealthy = (Code::Unavailable, "etcdserver: unhealthy cluster".to_owned());
     let mut cluster = leader.cluster();
     let refused = loop {
-        // It accepts changes until its followers have been silent for some time.
+        // The leader accepts changes until its followers have been silent for some time.
         let added = cluster.member_add(add()).await;
         match added {
             Err(status) => break status,

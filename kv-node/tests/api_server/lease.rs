@@ -192,7 +192,7 @@ async fn clients_that_require_a_leader_get_an_error_without_one() {
         .unwrap();
     server.stop().await;
 
-    // The same if the leader is lost later.
+    // An open stream ends with the same error if the leader is lost later.
     let mut servers = Server::start_three().await;
     let at = servers.iter().position(|server| !server.leads()).unwrap();
     let left = servers.swap_remove(at);

@@ -27,7 +27,7 @@ async fn a_page_from_elsewhere_changes_nothing() {
     };
     server.kv().put(put).await.unwrap();
     let all = r#"{"key": "AA==", "range_end": "AA=="}"#;
-    // The same request, as gRPC over HTTP/1.1.
+    // Repeat the request as gRPC over HTTP/1.1.
     let mut grpc = vec![0; 5];
     everything().encode(&mut grpc).unwrap();
     grpc[4] = u8::try_from(grpc.len() - 5).unwrap();

@@ -97,7 +97,7 @@ async fn a_round(address: &str) {
     let client_url = members["members"][0]["clientURLs"][0].as_str();
     assert_eq!((status, client_url), (200, Some(member.url.as_str())));
 
-    // It reads the state of the cluster, which is new, and watches it from the next revision on.
+    // Patroni reads the state of the cluster, which is new, and watches it from the next revision on.
     let cluster = json!({"key": base64("/service/batman/"), "range_end": base64("/service/batman0")});
     let (_, loaded) = member.ask("/v3/kv/range", cluster.clone()).await;
     member.base = loaded["header"]["revision"].as_str().unwrap().parse().unwrap();
@@ -107,7 +107,7 @@ async fn a_round(address: &str) {
     let created = json!({"result": {"header": {"revision": "+0"}, "created": true}});
     assert_eq!(member.line(&mut watch).await, created);
 
-    // It becomes the leader.
+    // Patroni becomes the leader.
     let (_, granted) = member.ask("/v3/lease/grant", json!({"TTL": 30})).await;
     assert_eq!(
         (&granted["TTL"], &granted["header"]),
@@ -122,7 +122,7 @@ async fn a_round(address: &str) {
     let seen = json!({"result": {"header": {"revision": "+1"}, "events": [{"kv": leader}]}});
     assert_eq!(member.line(&mut watch).await, seen);
 
-    // It stays the leader, and no other member can take over.
+    // Patroni stays the leader, and no other member can take over.
     let alive = member.ask("/v3/lease/keepalive", json!({"ID": lease})).await;
     let expected = json!({"result": {"header": {"revision": "+1"}, "ID": lease, "TTL": "30"}});
     assert_eq!(alive, (200, expected));
@@ -134,7 +134,7 @@ async fn a_round(address: &str) {
     let event = member.line(&mut watch).await;
     assert_eq!(event["result"]["events"][0]["kv"]["version"], "2");
 
-    // Its lease ends, and with it the leader's key.
+    // Patroni's lease ends, and with it the leader's key.
     let revoked = member.ask("/v3/kv/lease/revoke", json!({"ID": lease})).await;
     assert_eq!(revoked, (200, json!({"header": {"revision": "+3"}})));
     let gone = json!({"type": "DELETE", "kv": {"key": base64(LEADER), "mod_revision": "+3"}});

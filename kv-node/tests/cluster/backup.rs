@@ -149,7 +149,7 @@ async fn members_that_do_not_have_the_same_backup_refuse_each_other() {
         refused.contains("restore the same backup on every member"),
         "{refused}"
     );
-    // It has the right one, and later loses its disk.
+    // The node gets the right backup, and later loses its disk.
     std::fs::remove_dir_all(&new[2].dir).unwrap();
     restore(&file, &new[2]);
     let third = start(new[2].config("n2", static_list(&new))).await;

@@ -175,7 +175,7 @@ impl Up {
                 peer_urls: peer_urls.clone(),
                 is_learner: true,
             };
-            // It is refused until the members have been connected for a while.
+            // The change is refused until the members have been connected for a while.
             if let Err(error) = self.node.change_members(add, give_up).await {
                 assert!(Instant::now() < give_up, "{error}");
                 tokio::time::sleep(common::POLL).await;

@@ -198,7 +198,7 @@ async fn a_full_quota_raises_an_alarm_that_clears_automatically() {
         key: "c".into(),
         ..Put::default()
     });
-    // It is rejected either by the leader or because of the alarm.
+    // The write is rejected either by the leader or because of the alarm.
     let refused = up.node.propose(put, Instant::now() + DEADLINE).await;
     let is_no_space = match refused {
         Err(error) => error == kv_node::ProposeError::NoSpace,

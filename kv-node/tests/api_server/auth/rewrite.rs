@@ -16,7 +16,7 @@ async fn nobody_restores_or_sees_keys_without_permission() {
     for (method, target, body) in [
         // She may only read this one.
         ("POST", format!("undo?revision={}&dry_run", written[1]), ""),
-        // That it has changed since is none of her business.
+        // The error must not reveal that the key has changed since.
         ("POST", format!("undo?revision={}", written[2]), ""),
         ("POST", "revert?prefix=&to=1".to_owned(), ""),
         ("POST", "import".to_owned(), import),

@@ -122,13 +122,19 @@ async fn leases_ask_for_their_keys() {
         refusal(lease.lease_revoke(with(&alice, revoke(2))).await),
         denied()
     );
-    let look = |keys| pb::LeaseTimeToLiveRequest { id: 2, keys };
-    assert_eq!(refusal(lease.lease_time_to_live(look(false)).await), user_empty());
+    let ttl_request = |keys| pb::LeaseTimeToLiveRequest { id: 2, keys };
     assert_eq!(
-        refusal(lease.lease_time_to_live(with(&alice, look(true))).await),
+        refusal(lease.lease_time_to_live(ttl_request(false)).await),
+        user_empty()
+    );
+    assert_eq!(
+        refusal(lease.lease_time_to_live(with(&alice, ttl_request(true))).await),
         denied()
     );
-    lease.lease_time_to_live(with(&alice, look(false))).await.unwrap();
+    lease
+        .lease_time_to_live(with(&alice, ttl_request(false)))
+        .await
+        .unwrap();
     let all = || pb::LeaseLeasesRequest {};
     assert_eq!(refusal(lease.lease_leases(all()).await), user_empty());
     assert_eq!(refusal(lease.lease_leases(with(&alice, all())).await), denied());

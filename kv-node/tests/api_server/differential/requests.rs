@@ -1,6 +1,6 @@
 //! The requests of a sequence, in a readable form.
 //!
-//! They are JSON, but bytes are written as text (one character for each byte), and `+N` is the Nth revision of the
+//! Requests are JSON, but bytes are written as text (one character for each byte), and `+N` is the Nth revision of the
 //! sequence.
 
 use std::fmt;
