@@ -126,7 +126,7 @@ mod tests {
         assert_eq!(clock.stamp(2), None);
         clock.applied(2);
         assert_eq!(clock.stamp(2), Some(5_100));
-        // It applies its own timestamp late, which does not set the clock back.
+        // The leader applies its own timestamp late, which does not set the clock back.
         ms.store(400, Ordering::SeqCst);
         clock.stamped(2, 5_100);
         assert_eq!(clock.stamp(2), Some(5_400));
@@ -168,7 +168,8 @@ mod tests {
             let (ms, monotonic) = manual();
             // Term, timestamp, and when the timestamp was created.
             let mut log: Vec<(u64, Option<(u64, u64)>)> = vec![(1, None)];
-            let (mut leader, mut term) = (0, 1);
+            let mut leader = 0;
+            let mut term = 1;
             let mut nodes: Vec<(ClusterClock, usize)> =
                 (0..3).map(|_| (ClusterClock::new(monotonic.clone()), 0)).collect();
             for step in steps {
@@ -211,7 +212,8 @@ mod tests {
             }
             let stamps: Vec<(u64, u64)> = log.iter().filter_map(|entry| entry.1).collect();
             for two in stamps.windows(2) {
-                let ((first, at_first), (second, at_second)) = (two[0], two[1]);
+                let (first, at_first) = two[0];
+                let (second, at_second) = two[1];
                 prop_assert!(second >= first, "{stamps:?}");
                 prop_assert!(second - first <= at_second - at_first, "{stamps:?}");
             }

@@ -1,4 +1,4 @@
-//! One log that all members agree on, and the store that results from it. docs/internals/consensus.md explains how.
+//! The replicated log, and its application to the store. docs/internals/consensus.md explains the design.
 //!
 //! May import `watch`, `security`, `data_dir` and the layers below them. It follows the membership, but does not decide it.
 //!

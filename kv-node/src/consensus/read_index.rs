@@ -69,7 +69,7 @@ type Waiter = oneshot::Sender<Result<u64, ReadBarrierError>>;
 #[derive(Clone)]
 pub(crate) struct ReadIndex {
     raft: Raft,
-    witnesses: Witnesses,
+    term_acks: TermAcks,
     audience: Audience,
     leadership: Leadership,
     queue: mpsc::Sender<Waiter>,
@@ -93,7 +93,7 @@ impl ReadIndex {
     ) -> ReadIndex {
         let (queue, waiting) = mpsc::channel(PENDING_MAX);
         let took_ms = Arc::<AtomicU64>::default();
-        let witnesses = Witnesses {
+        let term_acks = TermAcks {
             node_id: *raft.node_id(),
             wal,
             network: network.clone(),
@@ -102,13 +102,13 @@ impl ReadIndex {
             took_ms: took_ms.clone(),
             leadership: leadership.clone(),
             raft: raft.clone(),
-            witnesses: witnesses.clone(),
+            term_acks: term_acks.clone(),
             network,
         };
         kv_process::spawn(rounds.run(waiting));
         ReadIndex {
             raft,
-            witnesses,
+            term_acks,
             audience: Audience::default(),
             leadership,
             queue,
@@ -141,29 +141,29 @@ impl ReadIndex {
         Ok(())
     }
 
-    /// A barrier on the leader, for a request that arrived at a follower before that gave its `witness`.
+    /// A barrier on the leader, for a request that arrived at a follower before the follower created `term_ack`.
     ///
     /// # Errors
     /// See [`ReadBarrierError`].
     pub(crate) async fn barrier_with(
         &self,
-        witness: Option<Witness>,
+        term_ack: Option<Witness>,
         deadline: Instant,
     ) -> Result<(), ReadBarrierError> {
-        let witnessed = tokio::time::timeout_at(deadline, self.witnessed(witness)).await;
-        match witnessed.map_err(|_| ReadBarrierError::TimedOut)? {
+        let index = tokio::time::timeout_at(deadline, self.confirmed_by_ack(term_ack)).await;
+        match index.map_err(|_| ReadBarrierError::TimedOut)? {
             Some(index) => self.applied(index, deadline).await,
             None => self.barrier(deadline).await,
         }
     }
 
-    async fn witnessed(&self, witness: Option<Witness>) -> Option<u64> {
-        witness?.confirm(&self.raft).await
+    async fn confirmed_by_ack(&self, term_ack: Option<Witness>) -> Option<u64> {
+        term_ack?.confirm(&self.raft).await
     }
 
-    /// This node's word for requests that have arrived so far, if it can be of use to the leader.
-    pub(crate) fn witness(&self) -> Option<Witness> {
-        self.witnesses.now()
+    /// This node's term acknowledgement for the requests that have arrived so far; `None` if the leader could not use it.
+    pub(crate) fn term_ack(&self) -> Option<Witness> {
+        self.term_acks.now()
     }
 
     /// The requests on this node that need the latest commits.
@@ -235,7 +235,7 @@ impl ReadIndex {
                 .barrier(asked + timeout.max(deadlines(&self.leadership).round()))
                 .await
             {
-                // What was written meanwhile may take nearly as long again.
+                // Applying the entries that were written meanwhile may take nearly as long again.
                 Ok(()) if round < asked.elapsed() && asked.elapsed() < before => before = asked.elapsed(),
                 Ok(()) => return true,
                 Err(ReadBarrierError::Stopped) => return false,
@@ -290,13 +290,13 @@ impl ReadIndex {
         self.removed.cancel();
     }
 
-    /// Returns, for a follower, the index that a read arriving now must wait for. Unless its `witness` is enough, shares the
+    /// Returns, for a follower, the index that a read arriving now must wait for. Unless its `term_ack` is enough, shares the
     /// rounds of this node's own reads.
     ///
     /// # Errors
     /// [`ReadBarrierError::NoLeader`] when this node does not lead or cannot reach a quorum.
-    pub(crate) async fn for_follower(&self, witness: Option<Witness>) -> Result<u64, ReadBarrierError> {
-        if let Some(index) = self.witnessed(witness).await {
+    pub(crate) async fn for_follower(&self, term_ack: Option<Witness>) -> Result<u64, ReadBarrierError> {
+        if let Some(index) = self.confirmed_by_ack(term_ack).await {
             return Ok(index);
         }
         let mut leadership = self.leadership.clone();
@@ -337,15 +337,15 @@ async fn confirm(raft: &Raft) -> Result<u64, ReadBarrierError> {
     }
 }
 
-/// Makes this node a witness.
+/// Creates this node's term acknowledgements.
 #[derive(Clone)]
-struct Witnesses {
+struct TermAcks {
     node_id: u64,
     wal: Wal,
     network: Network,
 }
 
-impl Witnesses {
+impl TermAcks {
     fn now(&self) -> Option<Witness> {
         let is_of_use = self.network.voters() <= witness::VOTERS_MAX;
         is_of_use.then(|| Witness::of(self.node_id, &self.wal))?
@@ -355,7 +355,7 @@ impl Witnesses {
 /// The task that confirms leadership for all waiting reads.
 struct Rounds {
     raft: Raft,
-    witnesses: Witnesses,
+    term_acks: TermAcks,
     leadership: Leadership,
     network: Network,
     took_ms: Arc<AtomicU64>,
@@ -404,8 +404,8 @@ impl Rounds {
                 let client = self.network.forwarding(id, &member);
                 let mut client = client.map_err(|_| ReadBarrierError::NoLeader)?;
                 let mut request = for_leader(ReadIndexRequest {}, self.network.history());
-                if let Some(witness) = self.witnesses.now() {
-                    witness.attach(&mut request);
+                if let Some(term_ack) = self.term_acks.now() {
+                    term_ack.attach(&mut request);
                 }
                 let pending = self.leadership.serving().call();
                 let answer = tokio::select! {

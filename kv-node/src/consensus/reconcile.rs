@@ -1,4 +1,4 @@
-//! Makes the store fit the log before Raft starts, if necessary with a peer's snapshot.
+//! Reconciles the store with the log before Raft starts, if necessary with a peer's snapshot.
 
 use std::time::Duration;
 
@@ -69,7 +69,7 @@ pub(crate) async fn reconcile(
     }
     let purged = wal.purged().map(|position| position.index);
     if purged <= applied {
-        // If the node stopped right after it had fetched a snapshot.
+        // The log can conflict with the store if the node stopped right after it had fetched a snapshot.
         return drop_conflicting(wal, store).await;
     }
     if identity.members.keys().all(|id| *id == identity.node_id) {

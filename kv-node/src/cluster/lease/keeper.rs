@@ -23,19 +23,18 @@ use crate::{
 /// What the leader is asked about some leases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Question {
-    /// Renew them. The values are their TTLs in seconds, or 0 for those that do not exist.
+    /// Renew the leases. The answer has their TTLs in seconds, or 0 for those that do not exist.
     Renew,
-    /// The values are the milliseconds that they have left.
+    /// The answer has the remaining time of each lease, in milliseconds.
     TimeLeft,
 }
 
 /// The leader's answer.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Answer {
-    /// One for each lease. `None` leaves it to the log: a renewal has to go through it, and the time left is that in the
-    /// replicated state.
+    /// One value for each lease. With `None`, a renewal must go through the log, and the remaining time is that in the replicated state.
     pub(super) values: Vec<Option<u64>>,
-    /// What the leader had applied.
+    /// The leader's applied index.
     pub(super) applied_index: u64,
     /// Whether all leases were renewed, on a primary. Nothing that the asking node has yet to apply can change that answer, so it needs
     /// no working disk to pass it on. Releases before 0.1.3 do not say so.
@@ -89,7 +88,7 @@ impl Keeper {
         &self,
         question: Question,
         ids: &[i64],
-        witness: Option<Witness>,
+        term_ack: Option<Witness>,
         deadline: Instant,
     ) -> Result<Answer, ReadBarrierError> {
         let term = self.leadership.own_term().ok_or(ReadBarrierError::NoLeader)?;
@@ -100,7 +99,7 @@ impl Keeper {
         if question == Question::Renew {
             self.hold(term, ids);
         }
-        self.read_index.barrier_with(witness, deadline).await?;
+        self.read_index.barrier_with(term_ack, deadline).await?;
         // A node that was deposed meanwhile passes the barrier as a follower.
         if self.leadership.own_term() != Some(term) {
             return Err(ReadBarrierError::NoLeader);

@@ -1,7 +1,7 @@
-//! Takes questions about leases to the leader's [`Keeper`], on this node or on another.
+//! Routes lease renewals and TTL queries to the leader's [`Keeper`], on this node or on another.
 //!
-//! Between nodes they are control calls, over a connection that stays open. Unlike writes, they can be repeated, so a call
-//! that fails is sent again to whoever leads by then.
+//! Between nodes, these requests are control calls on a persistent connection. Unlike writes, they are safe to repeat, so a call that fails
+//! is sent again to the current leader.
 
 use std::{
     sync::{
@@ -45,9 +45,9 @@ struct Request {
     cluster_id: u64,
     question: Question,
     ids: Vec<i64>,
-    /// Releases before 0.1.3 neither send nor read it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    witness: Option<Witness>,
+    /// Saves the leader a round of heartbeats. Releases before 0.1.3 neither send nor read this field.
+    #[serde(rename = "witness", default, skip_serializing_if = "Option::is_none")]
+    term_ack: Option<Witness>,
     /// See [`crate::consensus::peer::log_headers::check_follower`]. Releases before 0.1.4 neither send nor read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     term_id: Option<u64>,
@@ -81,7 +81,7 @@ impl Route {
         &self.keeper
     }
 
-    /// Lets other nodes ask this one.
+    /// Registers the control call for leases.
     pub(crate) fn add_to(&self, calls: Calls) -> Calls {
         calls.with(CALL, self, answer_peer)
     }
@@ -177,7 +177,7 @@ impl Route {
             cluster_id: self.cluster_id,
             question,
             ids: ids.to_vec(),
-            witness: self.keeper.read_index.witness(),
+            term_ack: self.keeper.read_index.term_ack(),
             term_id: Some(self.network.history().followed()),
         };
         // Boxed, because it is large and becomes part of the futures of all callers.
@@ -199,7 +199,7 @@ impl Route {
             }
             Err(status) => {
                 tracing::debug!(%status, "cannot ask the leader about leases");
-                // It may have moved.
+                // Reconnect next time, because the leader's address may have changed.
                 *self.connected.lock() = None;
                 Err(if never_taken(&status) {
                     ReadBarrierError::NoLeader
@@ -253,6 +253,6 @@ async fn answer_peer(route: Route, request: Request) -> Result<Option<Answer>, S
     }
     let answer = route
         .keeper
-        .answer(request.question, &request.ids, request.witness, route.deadline());
+        .answer(request.question, &request.ids, request.term_ack, route.deadline());
     Ok(answer.await.ok())
 }

@@ -1,4 +1,4 @@
-//! How long writes wait for a disk. Has no I/O and no clock.
+//! Detects a slow or stalled disk from how long its writes wait. Has no I/O and no clock.
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ impl DiskProgress {
         } else {
             limits::IDLE_DISK_RESET
         };
-        // One tick can fall into the quickest write.
+        // Require two ticks, because even the quickest write can span one.
         if waited >= self.slow.max(2 * self.tick) {
             self.excess = limits::DISK_EXCESS_MAX.min(self.excess + waited);
             self.long_waits = self.long_waits.saturating_add(1);

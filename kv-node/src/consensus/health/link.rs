@@ -168,7 +168,7 @@ impl LinkProgress {
             _ if has_lasted && self.failures >= failures_min => LinkState::Faulty(fault),
             _ => LinkState::Unsure,
         };
-        // Such a fault explains the retransmissions.
+        // Any other fault explains the retransmissions, so they do not count as packet loss.
         if matches!(self.state, LinkState::Faulty(known) if known != Fault::Lossy) {
             self.losses = 0;
         }

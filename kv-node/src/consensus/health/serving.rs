@@ -1,4 +1,4 @@
-//! Whether this node can serve its clients. One that cannot proposes nothing, so its clients can safely try another member.
+//! Tracks whether this node can serve requests. A node that cannot proposes nothing, so its clients can safely try another member.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},

@@ -37,10 +37,11 @@ use crate::format::types::{LogId, TypeConfig, Vote};
 
 /// Ticks per heartbeat interval.
 const TICKS_PER_HEARTBEAT: u32 = 4;
-/// An ID that no member has. Transferring leadership to it only ends the leader's lease.
+/// An ID that no member has. A transfer to it only ends the leader's lease on this node. openraft does not document this use, so
+/// `kv-node/tests/openraft_assumptions.rs` tests it.
 const NO_NODE: u64 = 0;
 
-/// What the timer bases a decision on.
+/// The input of the election timer at one tick.
 #[derive(Debug, Clone, Copy)]
 struct View {
     /// The node's current term.
@@ -89,16 +90,16 @@ struct ElectionTimer {
     pause: Duration,
     /// [`Signs::rejected_candidates`] at the last check.
     rejected_candidates: u64,
-    hurry: Hurry,
+    early_campaign: EarlyCampaign,
 }
 
 /// Whether a node skips its pause, because it has a longer log than a candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Hurry {
+enum EarlyCampaign {
     No,
-    /// It campaigns when the timer has been quiet for this long.
+    /// The node campaigns when the timer has been quiet for this long.
     First(Duration),
-    /// That campaign may only learn the term of the other candidate. Then there is a second one.
+    /// The first early campaign has begun. If it only learns the term of the other candidate, a second one follows.
     Tried,
     Second(Duration),
 }
@@ -116,7 +117,7 @@ impl ElectionTimer {
             campaigns: 0,
             pause: Duration::ZERO,
             rejected_candidates: 0,
-            hurry: Hurry::No,
+            early_campaign: EarlyCampaign::No,
         }
     }
 
@@ -133,7 +134,7 @@ impl ElectionTimer {
             // After a long silence, the turns of all voters would be over at once.
             self.quiet = self.quiet.min(self.until_dead() + view.campaign_delay);
         }
-        self.hurry = self.next_hurry(view);
+        self.early_campaign = self.next_early_campaign(view);
         self.rejected_candidates = view.signs.rejected_candidates;
         if view.signs.count != self.known.1 {
             self.campaigns = 0;
@@ -145,9 +146,9 @@ impl ElectionTimer {
         }
         if view.may_campaign && self.quiet >= self.timeout(view) + self.delay(view) {
             self.campaigns += 1;
-            self.hurry = match self.hurry {
-                Hurry::First(_) => Hurry::Tried,
-                _ => Hurry::No,
+            self.early_campaign = match self.early_campaign {
+                EarlyCampaign::First(_) => EarlyCampaign::Tried,
+                _ => EarlyCampaign::No,
             };
             self.quiet = Duration::ZERO;
             self.pause = self.next_pause(chance);
@@ -165,19 +166,21 @@ impl ElectionTimer {
         ElectionAction::Wait
     }
 
-    fn next_hurry(&self, view: &View) -> Hurry {
+    fn next_early_campaign(&self, view: &View) -> EarlyCampaign {
         let own_turn = self.heartbeat / 2 * (1 + view.turn);
         let is_led = view.signs.count != self.known.1 || (view.is_led && !self.gave_up && !is_lost(view));
         let is_new_term = view.term != self.known.0;
         let quiet = if is_new_term { Duration::ZERO } else { self.quiet };
-        match self.hurry {
-            _ if is_led || view.is_candidate => Hurry::No,
-            Hurry::No | Hurry::Tried if view.signs.rejected_candidates != self.rejected_candidates => {
-                Hurry::First(quiet + own_turn)
+        match self.early_campaign {
+            _ if is_led || view.is_candidate => EarlyCampaign::No,
+            EarlyCampaign::No | EarlyCampaign::Tried
+                if view.signs.rejected_candidates != self.rejected_candidates =>
+            {
+                EarlyCampaign::First(quiet + own_turn)
             }
-            Hurry::First(_) | Hurry::Tried if is_new_term => Hurry::Second(own_turn),
-            Hurry::Second(_) if is_new_term => Hurry::No,
-            hurry => hurry,
+            EarlyCampaign::First(_) | EarlyCampaign::Tried if is_new_term => EarlyCampaign::Second(own_turn),
+            EarlyCampaign::Second(_) if is_new_term => EarlyCampaign::No,
+            early_campaign => early_campaign,
         }
     }
 
@@ -187,11 +190,11 @@ impl ElectionTimer {
     }
 
     fn timeout(&self, view: &View) -> Duration {
-        if let Hurry::First(due) | Hurry::Second(due) = self.hurry {
+        if let EarlyCampaign::First(due) | EarlyCampaign::Second(due) = self.early_campaign {
             due
         } else if self.campaigns > 0 {
-            // Also for the only voter: a new campaign discards the votes of the previous one, and storing a vote may take
-            // longer than the time between two checks.
+            // Even the only voter pauses: a new campaign discards the votes of the previous one, and storing a vote may take longer than a
+            // tick.
             self.pause
         } else if view.is_alone {
             Duration::ZERO
@@ -208,11 +211,11 @@ impl ElectionTimer {
 
     /// A node with a longer log than a candidate may be the only one that can win, so it is not delayed for a single voter that it misses.
     fn delay(&self, view: &View) -> Duration {
-        match self.hurry {
-            Hurry::First(_) | Hurry::Second(_) => {
+        match self.early_campaign {
+            EarlyCampaign::First(_) | EarlyCampaign::Second(_) => {
                 view.campaign_delay.saturating_sub(all_turns(self.election))
             }
-            Hurry::No | Hurry::Tried => view.campaign_delay,
+            EarlyCampaign::No | EarlyCampaign::Tried => view.campaign_delay,
         }
     }
 
@@ -332,7 +335,7 @@ pub(crate) fn hold_requests(raft: &Raft, heard: &LeaderContact) {
     heard.hold_requests(Duration::from_millis(raft.config().election_timeout_min) * 3 / 4);
 }
 
-/// Notes it if this node's answer to a candidate shows that its own log is longer. Returns whether it does.
+/// Records a rejected candidate if this node's answer shows that its own log is longer. Returns whether the log is longer.
 pub(crate) fn note_answer(
     heard: &LeaderContact,
     theirs: Option<LogId>,
@@ -527,7 +530,7 @@ mod tests {
         for tick in 0..400 {
             if timer.decide(TICK * tick, &view, 0.0) == ElectionAction::Campaign {
                 campaigns.push((TICK * tick).as_millis());
-                // It became a candidate.
+                // The node has become a candidate.
                 view.term = view.term + 1;
                 view.is_led = false;
             }
@@ -538,7 +541,7 @@ mod tests {
 
     #[test]
     fn a_node_with_a_longer_log_than_a_candidate_skips_its_pause() {
-        // It refuses a candidate after 550 ms, and learns of a new term every 100 ms from 650 ms on.
+        // The node refuses a candidate after 550 ms, and learns of a new term every 100 ms from 650 ms on.
         let campaigns = |view: View| {
             let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
             let campaigns = (0..40_u32).filter(|tick| {
@@ -570,7 +573,9 @@ mod tests {
         #[test]
         fn a_node_that_is_held_up_does_not_blame_its_leader(ticks in prop::collection::vec((1..5_000u64, 0..20u32), 1..300)) {
             let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
-            let (mut now, mut view, mut without) = (Duration::ZERO, follower(), 0);
+            let mut now = Duration::ZERO;
+            let mut view = follower();
+            let mut without = 0;
             for (late_ms, heard) in ticks {
                 now += Duration::from_millis(late_ms);
                 // At least one heartbeat in twenty checks, because each check counts for at most 50 ms.

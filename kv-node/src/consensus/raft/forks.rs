@@ -1,5 +1,5 @@
-//! What a node concludes from the logs of the other members: whom it may help to elect, and whether the cluster has continued with
-//! another history. No I/O; `cluster::log_survey` asks the members.
+//! Decides from the other members' log summaries for whom this node may vote, and whether the cluster has continued with a forked history,
+//! in which case the node is *outvoted*. Has no I/O: `cluster::log_survey` collects the summaries.
 //!
 //! A node cannot tell whether its disk is an older copy, and a majority of such nodes would elect a leader that lacks acknowledged
 //! writes. So until a node has caught up, it votes for no candidate that is behind a member that it can reach.
@@ -28,18 +28,18 @@ const REPORT_ELECTIONS: u32 = 3;
 #[serde(default)]
 pub(crate) struct LogReport {
     pub member_id: u64,
-    /// `None` while it opens its log.
+    /// `None` while the member opens its log.
     pub log: Option<LogSummary>,
-    /// According to its own log. Empty while it opens its store.
+    /// The voters according to the member's log. Empty while it opens its store.
     pub voters: BTreeSet<u64>,
-    /// Whether it leads, and a quorum of these voters responds to it.
+    /// Whether the member leads, and a quorum of these voters responds to it.
     pub has_quorum: bool,
-    /// Whether it has found that the cluster continues with another history.
+    /// Whether the member has found that the cluster continues with another history.
     pub is_outvoted: bool,
 }
 
 impl LogReport {
-    /// Whether its history has forked from that of a log.
+    /// Whether the member's history has forked from that of a log.
     pub(crate) fn conflicts_with(&self, other: &LogSummary) -> bool {
         self.log.as_ref().is_some_and(|log| log.conflicts_with(other))
     }
@@ -62,7 +62,7 @@ pub(crate) struct PeerLogs {
 }
 
 struct State {
-    /// By the peer URL at which they were given, with their time.
+    /// The reports and their times of arrival, by peer URL.
     reports: BTreeMap<String, (LogReport, Instant)>,
     /// When the node began to take part in elections; `None` once it has caught up.
     starting_since: Option<Instant>,
@@ -224,11 +224,12 @@ fn stays_outvoted(own: &LogSummary, voters: &BTreeSet<u64>, reports: &[LogReport
     let mut rivals = BTreeSet::new();
     let mut allies = BTreeSet::new();
     for report in reports.iter().filter(|report| report.log.is_some()) {
-        match report.conflicts_with(own) {
-            true if !report.is_outvoted => rivals.insert(report.member_id),
-            false if voters.contains(&report.member_id) => allies.insert(report.member_id),
-            _ => continue,
-        };
+        let conflicts = report.conflicts_with(own);
+        if conflicts && !report.is_outvoted {
+            rivals.insert(report.member_id);
+        } else if !conflicts && voters.contains(&report.member_id) {
+            allies.insert(report.member_id);
+        }
     }
     // The node's side has one member more than `allies`, and a tie does not release it.
     rivals.len() > allies.len()

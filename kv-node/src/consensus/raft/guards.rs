@@ -1,4 +1,4 @@
-//! Guards against a fault of the openraft in releases up to 0.1.2, whose leaders this node may follow during an upgrade.
+//! Guards against a bug in the openraft version of releases up to 0.1.2, whose leaders this node may follow during an upgrade.
 
 use openraft::raft::AppendEntriesRequest;
 
@@ -6,9 +6,9 @@ use crate::format::types::TypeConfig;
 
 /// Removes the commit index from a request if it comes from a later term than the request's vote.
 ///
-/// That version checks that it still leads before it reads the commit index (openraft #2245). If the thread is delayed in between until
-/// the node leads a later term, the follower would commit entries of the old term that have been replaced. Leaders only
-/// announce commits of their own term, so the terms reveal every such request.
+/// The affected openraft checks that it still leads before it reads the commit index (openraft #2245). If the thread is delayed in between
+/// until the node leads a later term, the follower would commit entries of the old term that have been replaced. Leaders only announce
+/// commits of their own term, so the terms reveal every such request.
 pub(crate) fn own_commit(mut request: AppendEntriesRequest<TypeConfig>) -> AppendEntriesRequest<TypeConfig> {
     let term = request.vote.leader_id.term;
     request

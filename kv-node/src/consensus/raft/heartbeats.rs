@@ -38,8 +38,8 @@ const HEADER: &str = "quorate-heartbeats";
 /// Maximum number of unanswered heartbeats per stream.
 const WAITING_MAX: usize = 64;
 /// Maximum number of heartbeats waiting for a follower's openraft, which does not need to see every one.
-const WORKED_OFF_MAX: usize = 16;
-/// For how long a follower's openraft is spared heartbeats that repeat the last one. Reads cause thousands of them a second.
+const QUEUED_MAX: usize = 16;
+/// For how long a follower does not pass identical heartbeats on to openraft. Reads cause thousands of them a second.
 const REPEATS_FOR: Duration = Duration::from_millis(5);
 
 /// All that a heartbeat says: who leads, the follower's last entry, and what is committed.
@@ -144,12 +144,12 @@ pub(crate) fn are_in<T>(request: &Request<T>) -> bool {
     request.metadata().contains_key(HEADER)
 }
 
-/// The follower's side.
+/// Answers heartbeats on a follower.
 #[derive(Clone)]
 pub(crate) struct Answerer {
     raft: Raft,
     wal: Wal,
-    worked_off: Arc<Semaphore>,
+    queue_slots: Arc<Semaphore>,
     /// The last heartbeat that openraft was given, and when.
     passed_on: Arc<Mutex<Option<(Content, Instant)>>>,
     rolled_back: CancellationToken,
@@ -161,7 +161,7 @@ impl Answerer {
         Answerer {
             raft,
             wal,
-            worked_off: Arc::new(Semaphore::new(WORKED_OFF_MAX)),
+            queue_slots: Arc::new(Semaphore::new(QUEUED_MAX)),
             passed_on: Arc::default(),
             rolled_back: CancellationToken::new(),
         }
@@ -204,7 +204,7 @@ impl Answerer {
         if passed_on.is_some_and(|(last, at)| last == content && at.elapsed() < REPEATS_FOR) {
             return;
         }
-        if let Ok(place) = self.worked_off.clone().try_acquire_owned() {
+        if let Ok(place) = self.queue_slots.clone().try_acquire_owned() {
             *passed_on = Some((content, Instant::now()));
             let raft = self.raft.clone();
             tokio::spawn(async move {

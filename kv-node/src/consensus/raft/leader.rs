@@ -62,7 +62,7 @@ struct ContactState {
     transferred: u64,
     /// The highest index that a leader has called committed.
     committed: u64,
-    /// When that index last rose.
+    /// When `committed` last rose.
     committed_at: Instant,
     distrust: Option<Distrust>,
 }
@@ -71,7 +71,7 @@ struct ContactState {
 struct Distrust {
     leader: LeaderIdOf<TypeConfig>,
     until: Instant,
-    /// The leader's requests wait until then.
+    /// Until when the leader's requests are delayed.
     held_until: Instant,
 }
 
@@ -86,10 +86,9 @@ impl ContactState {
 /// Signs of life from leaders.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Signs {
-    /// The latest term whose leader has shown one.
+    /// The latest term whose leader has shown a sign of life.
     pub term: u64,
-    /// How many there were. Those from leaders of earlier terms are ignored: such a leader may not know yet that
-    /// it was replaced.
+    /// The number of signs of life. Leaders of earlier terms are ignored, because they may not know yet that they were replaced.
     pub count: u64,
     /// Whether no connection from that leader has been lost since its last sign of life.
     pub is_connected: bool,
@@ -394,7 +393,7 @@ impl Leadership {
             leadership.changed(Instant::now() + self.election).await;
         }
         tokio::time::sleep(grace).await;
-        // Only now, because the old leader's message about the transfer can arrive after the new leader's first one.
+        // Check only after the grace period: the old leader's transfer request can arrive after the new leader's first message.
         let is_transfer = self.heard.0.lock().transferred == term;
         if is_transfer {
             tokio::time::sleep(grace * (TRANSFER_GRACE - 1)).await;

@@ -36,7 +36,7 @@ use crate::{
 
 /// Maximum size of the entries that are read from the log at a time, in bytes.
 const READ_BYTES_MAX: usize = 4 << 20;
-/// The same for a follower that is more than one request behind. Small, because the thread that reads and sends
+/// Maximum size of one read for a follower that is more than one request behind, in bytes. Small, because the thread that reads and sends
 /// the entries also serves clients.
 const CATCH_UP_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of entries in a request to a follower.
@@ -49,7 +49,7 @@ pub(crate) struct Extent {
     pub(crate) appended: u64,
     /// The index of the last entry that this node knows to be committed.
     pub(crate) committed: u64,
-    /// Entries up to this index must make room, even if a follower still needs them.
+    /// Entries up to this index must be purged to free space, even if a follower still needs them.
     pub(crate) unwanted: u64,
     /// Entries up to this index are committed too, although Raft may not have said so since the start.
     pub(crate) applied_at_start: u64,
@@ -189,8 +189,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
             Ok(entries) => entries,
             Err(error) => return self.give_up(start..end, error).map(|()| Vec::new()),
         };
-        // If the first ones have just been purged: openraft would send the rest, and the log of the follower refuses a
-        // gap, which ends its process.
+        // Return nothing if the first entries have just been purged. openraft would send the rest, and the follower's log refuses a gap,
+        // which ends its process.
         let is_whole = entries.first().is_none_or(|first| first.log_id.index == start);
         Ok(if is_whole { entries } else { Vec::new() })
     }

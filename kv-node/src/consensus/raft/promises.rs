@@ -1,4 +1,4 @@
-//! What the other members have promised this node, to recognize one that returns with an older copy of its disk.
+//! Remembers the votes and entries that other members have acknowledged, to recognize one that returns with an older copy of its disk.
 //!
 //! Raft relies on every member keeping its vote and the entries that it has confirmed. A restored virtual machine or volume
 //! has lost some of them, and cannot tell by itself. So its peers remember, as long as they run, and it asks them when it starts.

@@ -1,4 +1,4 @@
-//! Transferring leadership to another voter. `cluster::leader_transfer` decides when.
+//! Transfers the leadership to another voter. `cluster::leader_transfer` decides when.
 
 use std::time::Duration;
 
@@ -66,6 +66,9 @@ pub(crate) async fn transfer_leader(raft: &Raft, to: u64, timeout: Duration) -> 
 /// Like [`transfer_leader`], for a leader whose last entries may never reach `to`. openraft lets a successor campaign only once it has them.
 ///
 /// A forced transfer is as safe as any election: if the successor lacks a committed entry, it loses, and another voter campaigns.
+///
+/// openraft has no call for this, so the request is built here, without a last log ID. `kv-node/tests/openraft_assumptions.rs` tests that
+/// openraft accepts it.
 pub(crate) async fn force(raft: &Raft, network: &Network, to: u64) {
     let deadlines = network.deadlines();
     let metrics = raft.server_metrics().borrow_watched().clone();
@@ -77,7 +80,7 @@ pub(crate) async fn force(raft: &Raft, network: &Network, to: u64) {
     }
     let request = TransferLeaderRequest::<TypeConfig>::new(metrics.vote, to, None);
     if let (Ok(mut client), Ok(payload)) = (network.forwarding(to, member), format::encode(&request)) {
-        // If it does not arrive, the voters elect a leader by themselves, because this node sends no more heartbeats.
+        // If the request is lost, the voters elect a leader by themselves, because this node sends no more heartbeats.
         let _ = tokio::time::timeout(deadlines.call(), client.transfer_leader(Frame { payload })).await;
     }
 }

@@ -1,8 +1,8 @@
 //! Confirms a leader without a round of heartbeats, if the follower that asks makes a quorum with it.
 //!
-//! A heartbeat only finds out that a follower has not voted in a later term. A follower that asks for a read index can say so in the
-//! question: it is its own *witness*. With up to three voters, the two of them are a quorum, so no later leader had been elected when the
-//! follower looked at its vote. No clock is involved.
+//! A heartbeat only establishes that a follower has not voted in a later term. A follower that asks for a read index can state that in its
+//! request, with a *term acknowledgement*. With up to three voters, the follower and the leader are a quorum, so no later leader had been
+//! elected when the follower read its vote. No clock is involved.
 
 use std::collections::BTreeSet;
 
@@ -21,23 +21,23 @@ use crate::{
     },
 };
 
-/// Header with the term of a witness, in decimal. Releases before 0.1.3 ignore it.
+/// Header with the acknowledged term, in decimal. Releases before 0.1.3 ignore it.
 const HEADER: &str = "quorate-witness-term";
 /// With more voters, two members are never a quorum.
 pub(crate) const VOTERS_MAX: usize = 3;
 
-/// A member's word that it has voted in no later term. It counts only for requests that arrived before it was given.
+/// A member's acknowledgement that it has voted in no term after `term`. Valid only for requests that arrived before it was created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Witness {
     member: u64,
     term: u64,
 }
 
-/// What a node knows at one moment.
+/// A consistent view of the Raft state of the node that is to be confirmed as the leader.
 #[derive(Debug, Clone, Copy)]
-struct Standing<'a> {
+struct LeaderState<'a> {
     id: u64,
-    /// The term in which it leads.
+    /// The term in which the node leads, if it does.
     leads_in: Option<u64>,
     committed: Option<LogId>,
     /// One set, or two during a change of members.
@@ -45,46 +45,48 @@ struct Standing<'a> {
 }
 
 impl Witness {
-    /// This node's word. It comes from the log, which has a vote before any candidate does. openraft's metrics may be later.
+    /// Acknowledges the term of the vote in the log. A vote is stored before any candidate receives it, whereas openraft's metrics may lag.
     pub(crate) fn of(member: u64, wal: &Wal) -> Option<Witness> {
         let vote: Vote = format::decode(&wal.vote()?).ok()?;
         let term = vote.leader_id.term;
         Some(Witness { member, term })
     }
 
-    /// Adds it to a call that names its sender.
+    /// Adds the acknowledgement to a request whose headers name its sender.
     pub(crate) fn attach<T>(self, request: &mut Request<T>) {
         request.metadata_mut().insert(HEADER, self.term.into());
     }
 
-    /// The witness in a call, if there is one.
+    /// The acknowledgement in a request, if there is one.
     pub(crate) fn attached<T>(request: &Request<T>) -> Option<Witness> {
         let term = request.metadata().get(HEADER)?.to_str().ok()?.parse().ok()?;
         let member = member_of(request.metadata().as_ref())?;
         Some(Witness { member, term })
     }
 
-    /// The read index, if this witness is enough to confirm that `raft` leads.
+    /// The read index, if this acknowledgement is enough to confirm that `raft` leads.
     pub(crate) async fn confirm(self, raft: &Raft) -> Option<u64> {
         let id = *raft.node_id();
         let (answer, index) = oneshot::channel();
-        let look = move |state: &RaftState<TypeConfig>| {
+        let read_state = move |state: &RaftState<TypeConfig>| {
             let leads = state.server_state == ServerState::Leader;
-            let standing = Standing {
+            let leader = LeaderState {
                 id,
                 leads_in: leads.then(|| state.vote_ref().leader_id.term),
-                // Followers may apply it before the leader does.
+                // Followers may apply a committed entry before the leader does.
                 committed: state.cluster_committed().max(state.local_committed()).copied(),
                 voters: state.membership_state.effective().get_joint_config(),
             };
             // The follower may have given up.
-            let _ = answer.send(self.read_index(standing));
+            let _ = answer.send(self.read_index(leader));
         };
-        unless_closed(raft, raft.external_request(look)).await?.ok()?;
+        unless_closed(raft, raft.external_request(read_state))
+            .await?
+            .ok()?;
         index.await.ok()?
     }
 
-    fn read_index(self, leader: Standing<'_>) -> Option<u64> {
+    fn read_index(self, leader: LeaderState<'_>) -> Option<u64> {
         let is_quorum = |voters: &BTreeSet<u64>| {
             let present = voters.iter().filter(|id| [leader.id, self.member].contains(id));
             2 * present.count() > voters.len()
@@ -101,10 +103,10 @@ impl Witness {
 mod tests {
     use super::*;
 
-    const WITNESS: Witness = Witness { member: 2, term: 5 };
+    const ACK: Witness = Witness { member: 2, term: 5 };
 
-    fn leader(voters: &[BTreeSet<u64>]) -> Standing<'_> {
-        Standing {
+    fn leader(voters: &[BTreeSet<u64>]) -> LeaderState<'_> {
+        LeaderState {
             id: 1,
             leads_in: Some(5),
             committed: Some(LogId::new_term_index(5, 57)),
@@ -120,7 +122,7 @@ mod tests {
             (&[&[1, 2, 3]], true),
             (&[&[1, 2, 3], &[1, 2, 4]], true),
             (&[&[1, 2, 3, 4]], false),
-            // The witness is a learner, or the leader has removed itself.
+            // The follower is a learner, or the leader has removed itself.
             (&[&[1, 3, 4]], false),
             (&[&[2, 3, 4]], false),
             (&[&[1, 2, 3], &[1, 3, 4]], false),
@@ -128,32 +130,32 @@ mod tests {
         ];
         for (sets, is_enough) in cases {
             let voters: Vec<_> = sets.iter().map(|set| set.iter().copied().collect()).collect();
-            let index = WITNESS.read_index(leader(&voters));
+            let index = ACK.read_index(leader(&voters));
             assert_eq!(index, is_enough.then_some(57), "{sets:?}");
         }
-        let own = Witness { member: 1, ..WITNESS };
+        let own = Witness { member: 1, ..ACK };
         assert_eq!(own.read_index(leader(&[[1, 2, 3].into()])), None);
     }
 
     #[test]
-    fn the_leader_must_have_committed_an_entry_in_the_term_of_the_witness() {
+    fn the_leader_must_have_committed_an_entry_in_the_acknowledged_term() {
         let voters = [[1, 2, 3].into()];
         for term in [4, 6] {
-            assert_eq!(Witness { term, ..WITNESS }.read_index(leader(&voters)), None);
+            assert_eq!(Witness { term, ..ACK }.read_index(leader(&voters)), None);
         }
         for leads_in in [None, Some(6)] {
-            let other = Standing {
+            let other = LeaderState {
                 leads_in,
                 ..leader(&voters)
             };
-            assert_eq!(WITNESS.read_index(other), None);
+            assert_eq!(ACK.read_index(other), None);
         }
         for committed in [None, Some(LogId::new_term_index(4, 57))] {
-            let new = Standing {
+            let new = LeaderState {
                 committed,
                 ..leader(&voters)
             };
-            assert_eq!(WITNESS.read_index(new), None);
+            assert_eq!(ACK.read_index(new), None);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Holds a bulk transfer to the rate that [`super::rate`] permits.
+//! Throttles a bulk transfer to the rate that [`super::rate`] permits, with a token bucket.
 
 use std::time::Duration;
 
@@ -193,7 +193,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_transfer_outruns_clients_that_it_slows_down() {
-        // They write 50 MiB/s.
+        // The clients write 50 MiB/s.
         let mut machine = Machine::with_client(512 << 10, |mib| 1 + 20 * mib as u32).await;
         let rate = machine.send_for(10).await;
         assert!(rate > 90, "{rate}");

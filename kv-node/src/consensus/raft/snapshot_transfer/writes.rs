@@ -1,8 +1,8 @@
-//! Measures the writes of clients, so that bulk transfers can give way to them.
+//! Measures the latency of client writes, so that bulk transfers can be throttled when they slow clients down.
 //!
-//! A write is slow if it takes nearly twice the usual 99th percentile. What is usual is learned only while no transfer could
-//! be slower than it is. So a transfer does not get used to the harm that it does. But if writes stay slow although it is at its
-//! lowest rate, they have another cause, become the usual ones, and let it speed up again.
+//! A write is slow if it takes nearly twice the usual 99th percentile. This baseline is updated only while no transfer runs above its
+//! minimum rate, so that it excludes the delay that transfers cause. If writes stay slow at the minimum rate, they have another cause: they
+//! become the baseline, and the transfer can speed up again.
 //!
 //! A write costs two readings of the clock and a short lock. Nothing runs in the background.
 
