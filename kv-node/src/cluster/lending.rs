@@ -1,4 +1,4 @@
-//! Members give each other the records of damaged blocks.
+//! Peer repair: a member with damaged blocks fetches the records in them from the other members.
 //!
 //! The record of a revision is the same throughout a history and never changes, so this needs neither a leader nor a quorum. A node answers as soon
 //! as its store is open, even if that is too damaged for a start: otherwise members that are all damaged would wait for each other.
@@ -23,13 +23,13 @@ use crate::{
 };
 
 const CALL: &str = "records";
-/// A store without a state is opened for each call.
+/// Timeout for one page of records. Long, because a store without a loaded state is opened for each call.
 const RECORDS_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Serialize, Deserialize)]
 struct Request {
     cluster_id: u64,
-    /// In ascending order.
+    /// The requested ranges of revisions, in ascending order.
     spans: Vec<Span>,
     with_values: bool,
 }
@@ -38,12 +38,12 @@ struct Request {
 struct Answer {
     /// The applied index, unless the store is known to be damaged.
     whole_through: Option<u64>,
-    /// In base64; empty if nothing was asked for.
+    /// The records in base64; empty if none were requested.
     page: String,
     next: Option<Revision>,
 }
 
-/// Answers other members, one at a time. Clones share it.
+/// Serves records to other members, one call at a time. Clones share the store.
 #[derive(Clone, Default)]
 pub(crate) struct Lender(Arc<Mutex<Option<(u64, Store)>>>);
 
@@ -96,16 +96,16 @@ fn failed(error: impl Display) -> Status {
     Status::internal(error.to_string())
 }
 
-/// What a member can do for a damaged one.
+/// What a peer can provide for a repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Offer {
-    /// It does not answer.
+    /// The peer does not answer.
     Nothing,
-    /// It is damaged itself, or has applied nothing.
+    /// Only records, because the peer is damaged itself or has applied nothing.
     Records,
-    /// It runs a release before 0.1.3.
+    /// Only a snapshot, because the peer runs a release before 0.1.3.
     Snapshot,
-    /// Its snapshot would reach this index.
+    /// Records, and a snapshot up to this log index.
     Both(u64),
 }
 
@@ -114,7 +114,7 @@ impl Offer {
         matches!(self, Offer::Records | Offer::Both(_))
     }
 
-    /// Whether it is worth asking for a snapshot that reaches an index.
+    /// Whether the peer may have a snapshot that reaches `index`.
     pub(crate) fn has_snapshot(self, index: u64) -> bool {
         match self {
             Offer::Nothing | Offer::Records => false,
@@ -147,7 +147,7 @@ impl Peers {
         self.members.is_empty()
     }
 
-    /// Asks all at once, so that one that hangs delays nothing.
+    /// Asks all peers concurrently what they can provide, so that an unresponsive peer delays no other.
     pub(crate) fn offers(&self) -> impl Stream<Item = (u64, Member, Offer)> + Unpin {
         let asked = FuturesUnordered::new();
         for (id, member) in self.members.clone() {
@@ -163,7 +163,7 @@ impl Peers {
         asked
     }
 
-    /// Adds what a member has in ascending spans. Returns false, and logs why, if it has not answered to the end.
+    /// Adds a member's records in the ascending `spans` to `copies`. Returns false, and logs why, if not all pages have arrived.
     pub(crate) async fn fetch(
         &self,
         member: &Member,

@@ -1,4 +1,4 @@
-//! Asks the other members for the summaries of their logs, and answers them. [`crate::consensus::raft::forks`] draws the conclusions.
+//! Exchanges log summaries with the other members, from which [`crate::consensus::raft::forks`] detects forked histories.
 //!
 //! A rejected call makes both members ask the others for their summaries. A node also stores the address of a caller with a conflicting log,
 //! because an initial member that has lost its disk knows none of the members that joined later.

@@ -1,4 +1,4 @@
-//! What is decided over time, mostly by the leader: who is a member, who leads, and which leases have expired.
+//! Cluster management, mostly by the leader: membership, leader transfer and lease expiry.
 //!
 //! May import `consensus` and the layers below it.
 //!
@@ -11,7 +11,8 @@
 //! | `probe` | tests the link to another member |
 //! | `leader_transfer` | who should lead |
 //! | `control` | the calls between nodes that do not belong to Raft |
-//! | `log_survey` | what the other members have in their logs |
+//! | `log_survey` | exchanges log summaries, to detect forks |
+//! | `lending` | fetches the records of damaged blocks from other members |
 //! | `releases`, `versions` | the version of the protocol that all members speak |
 //! | `status` | members and their state, as clients and probes see them |
 

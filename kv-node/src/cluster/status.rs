@@ -12,15 +12,15 @@ use crate::{
 /// A member as clients see it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberInfo {
-    /// Its ID.
+    /// The member's ID.
     pub id: u64,
-    /// Its name; empty until it has started once.
+    /// The member's name; empty until it has started once.
     pub name: String,
-    /// Where peers reach it.
+    /// The member's URLs for peers.
     pub peer_urls: Vec<String>,
-    /// Where clients reach it.
+    /// The member's URLs for clients.
     pub client_urls: Vec<String>,
-    /// Whether it has no vote and was not added as a voter.
+    /// Whether the member has no vote and was not added as a voter.
     pub is_learner: bool,
 }
 
@@ -80,7 +80,7 @@ impl Status {
 /// A condition for being ready.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Check {
-    /// Its name.
+    /// The name of the condition.
     pub name: &'static str,
     /// Why it is not met, if so.
     pub failure: Option<String>,

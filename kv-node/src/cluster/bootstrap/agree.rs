@@ -30,20 +30,20 @@ use crate::format::types::{Ballot, Member};
 /// What a node reports about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BootstrapStatus {
-    /// Its ID.
+    /// The node's ID.
     pub node_id: u64,
-    /// Its name and addresses.
+    /// The node's name and addresses.
     pub member: Member,
-    /// The cluster it has founded or joined.
+    /// The cluster that the node has founded or joined.
     pub cluster_id: Option<u64>,
-    /// The ballot it agrees to.
+    /// The ballot that the node agrees to.
     pub ballot: Option<Ballot>,
-    /// The lowest author of a ballot it has ever agreed to; `None` if it never did.
+    /// The lowest author of any ballot that the node has agreed to; `None` if there was none.
     pub floor: Option<u64>,
 }
 
 impl BootstrapStatus {
-    /// Whether its floor allows it to agree to a ballot of `author`. If not, it never will.
+    /// Whether the node's floor lets it agree to a ballot of `author`. The floor never rises, so a refusal is final.
     fn may_follow(&self, author: u64) -> bool {
         self.floor.is_none_or(|floor| author <= floor)
     }
@@ -54,7 +54,7 @@ impl BootstrapStatus {
 pub(crate) enum NextAction {
     /// There is a cluster: join it.
     Join {
-        /// Its ID.
+        /// The ID of the cluster.
         cluster_id: u64,
     },
     /// Store this ballot, then ask its founders to agree.
@@ -62,7 +62,7 @@ pub(crate) enum NextAction {
     /// Ask these founders to agree to the ballot that is stored.
     Ask(Vec<u64>),
     /// The ballot is dead: drop it, but keep the floor.
-    LetGo,
+    DropBallot,
     /// All founders agree: found the cluster.
     Found,
     /// Wait; the text says for what.
@@ -91,14 +91,14 @@ pub(crate) fn next_step(
     if let Some(cluster_id) = ballot.founders.keys().find_map(elsewhere) {
         return NextAction::Join { cluster_id };
     }
-    // That node has seen all founders agree.
+    // A member of the ballot's cluster proves that all founders have agreed.
     let is_founded = |other: &BootstrapStatus| other.cluster_id == Some(ballot.cluster_id);
     if seen.values().any(is_founded) {
         return NextAction::Found;
     }
     let never_agrees = |id: &u64| seen.get(id).is_some_and(|other| !other.may_follow(ballot.author));
     if ballot.founders.keys().any(never_agrees) {
-        return NextAction::LetGo;
+        return NextAction::DropBallot;
     }
     let agrees = |id: &u64| {
         *id == own.node_id
@@ -227,7 +227,7 @@ mod tests {
                     }
                 }
             }
-            NextAction::LetGo => nodes.get_mut(&id).unwrap().ballot = None,
+            NextAction::DropBallot => nodes.get_mut(&id).unwrap().ballot = None,
             NextAction::Found => {
                 let own = nodes.get_mut(&id).unwrap();
                 own.cluster_id = own.ballot.as_ref().map(|ballot| ballot.cluster_id);
@@ -262,7 +262,8 @@ mod tests {
         #[test]
         fn the_founding_of_one_is_known_to_all(gone in 0u64..3) {
             let mut nodes: BTreeMap<u64, BootstrapStatus> = (0..3).map(|id| (id, fresh(id))).collect();
-            let (everyone, mut next_cluster) = (vec![0, 1, 2], 100);
+            let everyone = vec![0, 1, 2];
+            let mut next_cluster = 100;
             while nodes.values().all(|node| node.cluster_id.is_none()) {
                 for id in &everyone {
                     act(&mut nodes, *id, &everyone, 3, &mut next_cluster);

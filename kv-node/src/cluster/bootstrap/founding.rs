@@ -42,9 +42,10 @@ fn report_progress(progress: &Progress, what: String) {
     });
 }
 
-/// Checks, at a restart, that the data directory matches the flags. `urls` are the peers that the flags name. Peers
-/// that do not respond are ignored. So are those of other clusters, unless [`is_misplaced`]. They are ignored in any case if another
-/// member is there as well, or if this cluster was created from a backup: nodes with older data may still run.
+/// Checks, at a restart, that the data directory matches the flags. `urls` are the peers that the flags name.
+///
+/// Peers that do not respond are ignored. Peers of other clusters are an error only if [`is_misplaced`], no other member of this cluster
+/// responds, and this cluster was not created from a backup, after which nodes with older data may still run.
 ///
 /// # Errors
 /// When the flags describe another cluster, or this same member is running elsewhere.
@@ -300,7 +301,7 @@ pub(crate) async fn found_or_join(
                     continue;
                 }
                 let mut local = local.lock();
-                // Unless this node has agreed to another ballot in the meantime.
+                // Start over if this node has agreed to another ballot in the meantime.
                 if local.identity().ballot == own.ballot {
                     local.update(|identity| {
                         identity.cluster_id = Some(cluster_id);
@@ -317,7 +318,7 @@ pub(crate) async fn found_or_join(
             NextAction::Ask(ids) => {
                 ask(client, &own.ballot, &answers, &ids).await;
             }
-            NextAction::LetGo => local.lock().update(|identity| identity.ballot = None)?,
+            NextAction::DropBallot => local.lock().update(|identity| identity.ballot = None)?,
             NextAction::Found => {
                 if let Some(start) = founded(local, &own)? {
                     return Ok(start);

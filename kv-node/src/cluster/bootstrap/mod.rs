@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use crate::format::types::Member;
 
 /// How long a member waits for SRV records when it looks for its peers. It also knows them from its own data.
-const DNS_PATIENCE: Duration = Duration::from_secs(1);
+const DNS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The service under which a domain lists peer URLs.
 const SRV_SERVICE: &str = "etcd-server";
 
@@ -72,7 +72,7 @@ impl Bootstrap {
             Bootstrap::Static { members, .. } => members.values().flatten().cloned().collect(),
             Bootstrap::Dynamic { join, .. } => discover::resolve(join).await.0,
             Bootstrap::Srv { domain, suffix, .. } => {
-                let listed = timeout(DNS_PATIENCE, srv_urls(SRV_SERVICE, domain, suffix)).await;
+                let listed = timeout(DNS_TIMEOUT, srv_urls(SRV_SERVICE, domain, suffix)).await;
                 listed.map_or_else(|_| Vec::new(), Result::unwrap_or_default)
             }
         }
@@ -143,7 +143,7 @@ pub enum BootstrapError {
         "member {name:?} is already running at {url} with a copy of this data directory: a member must not run twice"
     )]
     RunsElsewhere {
-        /// Where.
+        /// The peer URL of the other process.
         url: String,
         /// The member.
         name: String,
@@ -153,9 +153,9 @@ pub enum BootstrapError {
         "member {name:?} ({node_id:x}) has already been bootstrapped, but its data directory is lost, and with it the votes and entries that it acknowledged. Remove the member, add it again (quorate member add), and start it with an empty data directory and --initial-cluster-state existing, so that it gets a new ID. If the other members have no quorum, run `quorate recover` on one that has data"
     )]
     AlreadyBootstrapped {
-        /// Its name.
+        /// The member's name.
         name: String,
-        /// Its ID.
+        /// The member's ID.
         node_id: u64,
     },
     /// This node was a founder, and the cluster has removed it since.
@@ -163,9 +163,9 @@ pub enum BootstrapError {
         "member {name:?} ({node_id:x}) was removed from this cluster: to admit it as a new member, add it (quorate member add) and start it with --initial-cluster-state existing, or start it with --join"
     )]
     RemovedBefore {
-        /// Its name.
+        /// The member's name.
         name: String,
-        /// The ID it had.
+        /// The member's former ID.
         node_id: u64,
     },
     /// Not all founders have the same backup.
@@ -179,7 +179,7 @@ pub enum BootstrapError {
         url: String,
         /// The hash of this node's backup.
         ours: Option<String>,
-        /// The hash of the other's.
+        /// The hash of the other node's backup.
         theirs: Option<String>,
     },
     /// A peer supports no protocol version that this release supports.
@@ -189,7 +189,7 @@ pub enum BootstrapError {
     VersionsApart {
         /// The peer.
         url: String,
-        /// The versions that it supports.
+        /// The versions that the peer supports.
         theirs: crate::cluster::control::Speaks,
         /// The versions that this node supports.
         ours: crate::cluster::control::Speaks,
@@ -199,13 +199,13 @@ pub enum BootstrapError {
         "there are two clusters: {first:x} answers at {url}, {second:x} at {other_url}: list the hosts of only one (--join, --initial-cluster)"
     )]
     TwoClusters {
-        /// One.
+        /// The ID of the first cluster.
         first: u64,
-        /// Where it answers.
+        /// A peer URL of the first cluster.
         url: String,
-        /// The other.
+        /// The ID of the second cluster.
         second: u64,
-        /// Where it answers.
+        /// A peer URL of the second cluster.
         other_url: String,
     },
     /// The cluster rejected this node's claim to the member ID that was reserved for it.

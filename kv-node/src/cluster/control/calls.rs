@@ -1,4 +1,4 @@
-//! Answers control calls.
+//! The server side of control calls: dispatches each call to the handler that is registered under its name.
 
 use std::{collections::BTreeMap, sync::Arc};
 

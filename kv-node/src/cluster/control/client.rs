@@ -21,7 +21,7 @@ use crate::{
 
 /// Timeout for connecting, and for most responses.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longer, because changing the membership takes one or two commits.
+/// Timeout for a membership change, which takes one or two commits.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of peers whose last logged error is remembered. Beyond it, errors may be logged again.
 const LOGGED_MAX: usize = 64;
@@ -30,7 +30,7 @@ const FAILURES_MAX: usize = 5;
 /// Maximum size of a response of release 0.1.0.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
-/// What a port for clients answers to these calls.
+/// The error message with which a client port rejects control calls.
 pub(crate) const CLIENT_PORT: &str =
     "quorate: this is a port for clients; members use that of --listen-peer-urls, 2380 by default";
 
@@ -126,7 +126,7 @@ impl ControlClient {
     ///
     /// # Errors
     /// See [`ControlError`].
-    pub(crate) async fn look_again(&self, peer_url: &str) -> Result<(), ControlError> {
+    pub(crate) async fn recheck_membership(&self, peer_url: &str) -> Result<(), ControlError> {
         self.call(peer_url, "look-again", &(), CALL_TIMEOUT).await
     }
 
@@ -233,7 +233,7 @@ pub(crate) async fn send(peer: Transport, name: &'static str, json: Bytes) -> Re
     match client.call(request).await {
         Ok(answer) => Ok(answer.into_inner().json),
         Err(status) if status.message() == CLIENT_PORT => Err(status),
-        // The second is what release 0.1.0 answers to unknown calls while it is starting.
+        // Release 0.1.0 answers unknown calls with `FailedPrecondition` while it is starting.
         Err(status) if matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => {
             send_to_former_release(peer, name, json)
                 .await

@@ -1,4 +1,4 @@
-//! What a node knows about itself.
+//! This node's identity: kept in memory, saved in its data directory, and reported to peers in `hello` calls.
 
 use super::messages::{Hello, Speaks};
 use crate::{

@@ -20,10 +20,10 @@ use crate::{
 /// oldest one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Speaks {
-    /// Its `PROTOCOL`.
+    /// The node's `PROTOCOL`.
     #[serde(default = "first_protocol")]
     pub protocol: u32,
-    /// Its `PROTOCOL_MIN`.
+    /// The node's `PROTOCOL_MIN`.
     #[serde(default = "first_protocol")]
     pub protocol_min: u32,
 }
@@ -59,7 +59,7 @@ pub struct Hello {
     pub speaks: Speaks,
     /// A random number chosen by each process. It distinguishes processes that use the same data.
     pub instance: u64,
-    /// Its name, addresses and cluster.
+    /// The node's name, addresses and cluster.
     pub seen: BootstrapStatus,
     /// The hash of the backup that its cluster was created from, if any.
     #[serde(default)]
@@ -94,7 +94,7 @@ pub struct MemberRequest {
     pub cluster_id: u64,
     /// The node's ID.
     pub node_id: u64,
-    /// Its name and addresses.
+    /// The node's name and addresses.
     pub member: Member,
     /// Whether to add the node if it is not a member yet.
     pub join: bool,

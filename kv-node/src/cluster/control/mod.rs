@@ -7,7 +7,7 @@
 //! | `calls` | answers calls, also those that other modules add |
 //! | `client` | sends calls |
 //! | `messages` | requests and responses |
-//! | `local` | what a node knows about itself |
+//! | `local` | this node's identity |
 //!
 //! The messages are JSON inside gRPC, so that nodes pass on fields that only later releases know. Their headers name no
 //! cluster and no node, because a new node knows neither.
@@ -52,7 +52,7 @@ pub(crate) trait Members: Send + Sync + 'static {
     fn listed(&self) -> BTreeMap<u64, Member>;
 
     /// Makes this node check whether it is still a member.
-    fn look_again(&self);
+    fn recheck_membership(&self);
 
     /// The state of the membership, if this node leads.
     fn autopilot(&self) -> Option<Report>;
@@ -76,7 +76,7 @@ impl Control {
             .with("members", self, members)
             .with("change", self, change)
             .with("autopilot", self, autopilot)
-            .with("look-again", self, look_again)
+            .with("look-again", self, recheck_membership)
     }
 }
 
@@ -130,9 +130,9 @@ async fn autopilot(control: Control, _: IgnoredAny) -> Result<Option<Report>, St
     Ok(control.members.get().and_then(|members| members.autopilot()))
 }
 
-async fn look_again(control: Control, _: IgnoredAny) -> Result<(), Status> {
+async fn recheck_membership(control: Control, _: IgnoredAny) -> Result<(), Status> {
     if let Some(members) = control.members.get() {
-        members.look_again();
+        members.recheck_membership();
     }
     Ok(())
 }

@@ -1,4 +1,7 @@
-//! Finds the voter that should lead in the result of a connectivity check, without I/O or a clock.
+//! Compares the voters as leaders, from the result of a connectivity check. Has no I/O and no clock.
+//!
+//! Two voters are *linked* if their probes of each other succeed in time. A leader *serves* the linked voters that have healthy disks,
+//! including itself. Leaders are ranked by how many members of healthy majorities they serve, and then by how many voters in total.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,15 +12,15 @@ use serde::{Deserialize, Serialize};
 
 use super::voter_health::VoterHealth;
 
-/// With more voters, trying all majorities would take too long. Then all count alike.
-const VOTERS_TRIED_MAX: usize = 11;
+/// Maximum number of voters for which all majorities are enumerated. In larger clusters, only the number of served voters counts.
+const VOTERS_ENUMERATED_MAX: usize = 11;
 
-/// What one voter has found.
+/// One voter's response to a connectivity check.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Report {
     #[serde(rename = "standing")]
     pub health: VoterHealth,
-    /// How long its probe of each other voter took, if that has succeeded.
+    /// The duration of each successful probe, by the ID of the probed voter.
     pub probes: BTreeMap<u64, Duration>,
 }
 
@@ -47,14 +50,17 @@ pub(super) struct Connectivity {
 }
 
 impl Connectivity {
-    /// The voters that would serve most members, if they would serve more than the leader does, among them one in `faulty`.
+    /// The best candidates among those that rank above the leader and would resolve a fault: they would serve a voter in `faulty` that the
+    /// leader does not, or the leader itself is in `faulty`.
     pub(super) fn better_leaders(&self, faulty: &BTreeSet<u64>) -> Vec<u64> {
         let now = self.served_by(self.leader);
         // A majority with quick links comes before one with slow links.
-        let owed = [self.limit, 2 * self.limit].map(|limit| self.owed_service(limit));
+        let healthy = [self.limit, 2 * self.limit].map(|limit| self.in_healthy_majorities(limit));
         let score = |served: &BTreeSet<u64>| {
-            let of_owed = owed.each_ref().map(|owed| served.intersection(owed).count());
-            (of_owed, served.len())
+            let of_healthy = healthy
+                .each_ref()
+                .map(|healthy| served.intersection(healthy).count());
+            (of_healthy, served.len())
         };
         let helps = |served: &BTreeSet<u64>| {
             let is_helped = |id: &u64| *id == self.leader || (served.contains(id) && !now.contains(id));
@@ -69,8 +75,8 @@ impl Connectivity {
 
     /// Whether a voter would serve more members of the majorities with quick links than the leader does.
     pub(super) fn is_needed(&self, id: u64) -> bool {
-        let owed = self.owed_service(self.limit);
-        let served = |leader| self.served_by(leader).intersection(&owed).count();
+        let healthy = self.in_healthy_majorities(self.limit);
+        let served = |leader| self.served_by(leader).intersection(&healthy).count();
         served(id) > served(self.leader)
     }
 
@@ -147,10 +153,11 @@ impl Connectivity {
         }
     }
 
-    /// The voters in any majority whose members have healthy disks and reach each other within a limit. They come first if not all can be served.
-    fn owed_service(&self, limit: Duration) -> BTreeSet<u64> {
+    /// The members of all majorities that have healthy disks and reach each other within `limit`. These voters take precedence if no leader
+    /// can serve all.
+    fn in_healthy_majorities(&self, limit: Duration) -> BTreeSet<u64> {
         let count = self.voters.len();
-        if count > VOTERS_TRIED_MAX {
+        if count > VOTERS_ENUMERATED_MAX {
             return BTreeSet::new();
         }
         let members = |bits: u32| {
@@ -173,7 +180,8 @@ impl Connectivity {
             .is_none_or(|report| !report.health.is_stalled)
     }
 
-    /// A voter that the leader does not reach cannot report, so only the reports that have arrived decide.
+    /// Whether two voters reach each other within `limit`. A missing report does not count against the link, because a voter that the
+    /// leader does not reach cannot report.
     fn are_linked(&self, one: u64, other: u64, limit: Duration) -> bool {
         let reaches = |from, to| {
             let report = self.reports.get(&from);

@@ -1,4 +1,5 @@
-//! A follower whose calls to the leader are overdue probes its links itself.
+//! The follower's side of leader transfer. When its calls to the leader are overdue, a follower probes its own links to decide whether to
+//! help elect another leader, and whether to reject clients.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering};
 
@@ -33,7 +34,7 @@ impl LeaderTransfer {
             if report.probes.len() + 1 == voters.len() {
                 busy_until = Instant::now() + deadlines.tick() * limits::FALSE_ALARM;
             }
-            // After a short fault, this node would otherwise help to replace the leader if another follower has one.
+            // Trust the leader again as soon as it answers. Otherwise, short faults of two followers could add up to an election.
             if is_distrusted && report.reaches(leader.voted_for, request.limit) {
                 heard.trust(leader);
             }

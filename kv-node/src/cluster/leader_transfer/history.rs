@@ -1,4 +1,4 @@
-//! The recent faults and leader transfers of this node. Transfers slow down further ones, so that the leadership does not go back and forth.
+//! The recent faults and leader transfers of this node. Each transfer delays further ones, so that the leadership does not flap.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! While this node leads, carries out the decisions of [`super::watchdog`] and [`super::choice`].
+//! The leader's side of leader transfer: runs the connectivity checks that [`super::watchdog`] asks for, picks a successor with
+//! [`super::choice`], and makes the transfer.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -57,7 +58,7 @@ impl LeaderTransfer {
                 if let Some(term) = &term {
                     Box::pin(self.lead(&term.voters)).await;
                 }
-                // openraft never cancels a transfer, so the term ends.
+                // openraft never cancels a transfer, so there is nothing to do until the term ends.
                 std::future::pending().await
             };
             let ended = async {
@@ -72,14 +73,14 @@ impl LeaderTransfer {
                 () = leading => None,
             };
             self.0.ready.lock().clear();
-            self.0.is_considered.store(false, Ordering::Relaxed);
+            self.0.may_transfer.store(false, Ordering::Relaxed);
             if ended.is_none() {
                 return;
             }
         }
     }
 
-    /// Returns after a transfer.
+    /// Tracks the health of the other voters until one of them should lead, and transfers the leadership to it.
     async fn lead(&self, voters: &[u64]) {
         let health = Mutex::default();
         let others = voters.iter().filter(|id| **id != self.own_id());
@@ -129,7 +130,7 @@ impl LeaderTransfer {
                         checking.set(result.map(move |result| (result, check)).fuse());
                     }
                     *self.0.ready.lock() = watchdog.ready();
-                    self.0.is_considered.store(watchdog.may_transfer(), Ordering::Relaxed);
+                    self.0.may_transfer.store(watchdog.may_transfer(), Ordering::Relaxed);
                     latest.take_if(|(_, _, ended)| ended.elapsed() > tick * limits::CONFIRMED);
                 }
                 (result, check) = &mut checking => {
@@ -159,8 +160,9 @@ impl LeaderTransfer {
         }
     }
 
-    /// The probes of a check in a term that `began` then. After an election that a fault has caused, some members have waited for seconds
-    /// already, and the winner may have faulty links too. So a check at the beginning of such a term takes half the time.
+    /// The probe request for a check in the term that started at `began`. After an election that a fault has caused, some members have
+    /// waited for seconds already, and the winner may have faulty links too. So a check at the beginning of such a term takes half the
+    /// time.
     fn probe_request(&self, check: Check, began: Instant) -> ProbeRequest {
         let deadlines = self.0.network.deadlines();
         let mut request = ProbeRequest::of(check, deadlines.tick());
@@ -205,6 +207,9 @@ impl LeaderTransfer {
 }
 
 /// The voter that should take over after a connectivity check, if there is one.
+///
+/// A check for a priority picks the highest priority, and then the longest log. After a fault, ties between the best candidates go to a
+/// voter that is not in cooldown, then to one whose priority is not 0, then to the longest log.
 fn choose(result: &mut Connectivity, check: Check, watchdog: &Watchdog, now: &Sample) -> Option<u64> {
     planted!("useless-leader-stays" => return None);
     result.reports.get_mut(&result.leader)?.health = now.own;

@@ -1,5 +1,7 @@
-//! Decides who should lead. Raft keeps a leader for as long as its heartbeats arrive, even if it can do nothing else. So the leader watches its
-//! own work, and transfers the leadership to a voter that can serve more members, or that has a higher priority.
+//! Decides when the leader transfers the leadership, and to whom.
+//!
+//! Raft keeps a leader for as long as its heartbeats arrive, even if it can do nothing else. So the leader monitors its own work, and
+//! transfers the leadership to a voter that can serve more members, or that has a higher priority.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -10,8 +12,27 @@
 //! | `history` | cooldowns after transfers |
 //! | `leader`, `follower` | the tasks that run in each role |
 //!
-//! A transfer because of a link needs three things at once: real work is overdue, a probe fails on the same link, and another voter has shown
-//! that it does better. So a busy machine causes none, and nor does a fault that all members share.
+//! # How a transfer is decided
+//!
+//! `await_successor` in `leader` runs steps 1 to 4. Times are in ticks, and are defined in [`limits`].
+//!
+//! 1. **Detect.** At each tick, `Watchdog::tick` gets a sample of all voters. A follower is *faulty* if its replication, its heartbeats or
+//!    its calls to the leader are overdue. The leader is faulty if its disk is stalled or nearly full.
+//! 2. **Probe.** A fault starts a *connectivity check*, in which all voters probe each other and report to the leader. So does a voter with
+//!    a higher priority that has been healthy for long enough.
+//! 3. **Choose.** A voter would *serve* the voters with healthy disks that it reaches, if they are a majority. After a fault, `choose`
+//!    picks a voter that would serve more than the leader does, including a faulty follower unless the fault is the leader's own. For a
+//!    priority, it is enough to serve the same voters.
+//! 4. **Confirm.** A follower's fault must have lasted for [`limits::CONFIRMED`]. After a recent false alarm, it takes a second check.
+//! 5. **Transfer.** After a fault, the leader calls [`transfer::force`] and enters a *cooldown*, which keeps the leadership from coming
+//!    straight back. For a priority, it calls [`transfer::transfer_leader`], which waits until the successor has all entries.
+//!
+//! For example, A leads B and C, and the link between A and C fails. C's heartbeats become overdue. The check shows that A serves two
+//! voters and B would serve three, so B takes over. If C had crashed instead, B would also serve two, and A would stay. Likewise, a fault
+//! that all members share causes no transfer, and nor does a busy machine whose probes succeed.
+//!
+//! Two paths skip these steps. A leader that shuts down calls [`LeaderTransfer::leave`]. Followers that reach a majority, but not their
+//! leader, replace it by an election (`follower`).
 
 mod choice;
 mod follower;
@@ -74,7 +95,7 @@ struct Inner {
     /// While this node misses its leader: the other followers that its probes have not reached within their limit.
     unreached: Mutex<BTreeSet<u64>>,
     /// See `Watchdog::may_transfer`.
-    is_considered: AtomicBool,
+    may_transfer: AtomicBool,
     is_stopping: AtomicBool,
     faults: Mutex<OwnFaults>,
     history: Mutex<History>,
@@ -92,7 +113,7 @@ pub(super) struct OwnFaults {
     pub low_space_ticks: u32,
 }
 
-/// A request for one member. Another node may have its address by now.
+/// A request with the member that it is meant for, because another node may have taken over that member's address.
 #[derive(Serialize, Deserialize)]
 struct Addressed<T> {
     cluster_id: u64,
@@ -117,14 +138,14 @@ impl LeaderTransfer {
             health: watch::Sender::new(VoterHealth::with_priority(priority)),
             ready: Mutex::default(),
             unreached: Mutex::default(),
-            is_considered: AtomicBool::new(false),
+            may_transfer: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             faults: Mutex::default(),
             history: Mutex::new(History::new(network.deadlines().tick())),
         }))
     }
 
-    /// Lets other nodes call this one.
+    /// Registers the control calls of leader transfer.
     pub(crate) fn add_to(&self, calls: Calls) -> Calls {
         let calls = self.answer(calls, voter_health::CALL, LeaderTransfer::report_health);
         let calls = self.answer(calls, probes::CHECK, LeaderTransfer::report);
@@ -168,9 +189,9 @@ impl LeaderTransfer {
         self.health().campaign_delay(election).max(for_links)
     }
 
-    /// Whether this node leads, and has just noticed that a voter may not reach it. Renewals of leases may be held up at that voter.
-    pub(crate) fn is_considered(&self) -> bool {
-        self.0.is_considered.load(Ordering::Relaxed)
+    /// Whether this node leads, and has just noticed a fault that may cause a transfer. Lease renewals may be stuck at a faulty voter.
+    pub(crate) fn may_transfer(&self) -> bool {
+        self.0.may_transfer.load(Ordering::Relaxed)
     }
 
     /// Transfers the leadership if this node leads, and does not take it back.
@@ -181,7 +202,7 @@ impl LeaderTransfer {
         transfer::to_best_voter(&self.0.raft, |id| ready.get(&id).copied().unwrap_or(0)).await;
     }
 
-    /// Runs until it is dropped.
+    /// Runs the tasks of both roles, until the future is dropped.
     pub(crate) async fn run(self, heard: LeaderContact, leadership: Leadership) {
         tokio::join!(
             Box::pin(self.check_leader(&heard)),
@@ -190,7 +211,7 @@ impl LeaderTransfer {
         );
     }
 
-    /// Must be called at each tick.
+    /// Updates the health that this node reports. Must be called at each tick.
     pub(super) fn set_own_faults(&self, faults: OwnFaults) {
         *self.0.faults.lock() = faults;
         if faults.misses_leader {
@@ -213,7 +234,8 @@ impl LeaderTransfer {
         *self.0.health.borrow()
     }
 
-    /// A brief fault counts against a candidate, but not against the leader. A leader that stops makes its own transfer.
+    /// This node's health by the limits for a leader: a brief fault rules out a candidate, but does not depose a leader. Stopping does not
+    /// count, because [`LeaderTransfer::leave`] makes that transfer.
     fn health_as_leader(&self) -> VoterHealth {
         let faults = *self.0.faults.lock();
         VoterHealth {

@@ -1,5 +1,7 @@
-//! Finds out which voters reach each other. Each opens a new connection to each other one, and exchanges more than a packet on it, so that
-//! a probe meets whatever stops real work: a firewall, a link that drops large packets, a low bandwidth or a high latency.
+//! The connectivity check, which finds out which voters reach each other.
+//!
+//! Each voter opens a new connection to every other voter and exchanges more than one packet on it. A probe therefore meets whatever stops
+//! real work: a firewall, a link that drops large packets, a low bandwidth or a high latency.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +28,7 @@ use crate::{
 
 pub(super) const CHECK: &str = "survey";
 
-/// What each voter is asked to do.
+/// The parameters with which each voter probes the others.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ProbeRequest {
     /// The size of a probe, and of its response.
@@ -122,7 +124,7 @@ impl LeaderTransfer {
         }
     }
 
-    /// Whether there is a voter, and it does not answer even a single packet on a new connection in this time.
+    /// Whether `voter` fails to answer even a single packet on a new connection within `time`. False for `None`.
     async fn is_silent(&self, voter: Option<u64>, time: Duration) -> bool {
         let Some(id) = voter else { return false };
         self.reach(id, 0, time / 2).await.is_none()
@@ -145,7 +147,7 @@ impl LeaderTransfer {
         probe.await.is_some()
     }
 
-    /// A probe that is refused is repeated, because the voter may be starting.
+    /// The time until a probe succeeds, or `None` after twice `limit`. A refused probe is retried, because the voter may be starting.
     async fn probe_through(
         &self,
         connect: impl Fn() -> Result<Transport, Status>,

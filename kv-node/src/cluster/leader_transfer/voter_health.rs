@@ -1,7 +1,7 @@
-//! What a voter tells its leader about itself.
+//! The health and priority that each voter reports to its leader.
 //!
-//! The leader asks for it, because a voter that cannot call the leader must be able to say so. Each call waits for a change, so a healthy
-//! cluster sends next to nothing.
+//! The leader polls the voters, because a voter that cannot call the leader must be able to report that. Each call is a long poll that
+//! waits for a change, so a healthy cluster sends almost no messages.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,4 +1,7 @@
 //! Decides when a leader checks the connectivity of the voters. Has no I/O and no clock: time is counted in ticks.
+//!
+//! A new fault starts a series of checks, each more tolerant than the one before ([`Check`]). While the fault lasts, the series is repeated
+//! with exponential backoff.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,11 +20,11 @@ const STABLE_DOUBLINGS_MAX: u32 = 6;
 /// The kinds of connectivity checks. While a fault lasts, the first three follow each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Check {
-    /// Also finds links with a low bandwidth.
+    /// Large probes, which also fail on links with a low bandwidth.
     Large,
-    /// Finds a better leader although all links have a low bandwidth.
+    /// Small probes, which find a better leader even if all links have a low bandwidth.
     Small,
-    /// Finds a better leader although all links have a high latency.
+    /// Small probes with a long timeout, which find a better leader even if all links have a high latency.
     Slow,
     /// Precedes a transfer to a voter with a higher priority.
     Priority,
@@ -37,14 +40,14 @@ pub(super) struct Sample {
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Voter {
-    /// `None` while the voter does not answer the leader's call for it.
+    /// `None` while the voter does not answer the leader's health poll.
     pub health: Option<VoterHealth>,
     /// Whether the voter's response to a heartbeat is overdue.
     pub is_late: bool,
     pub replication: Replication,
 }
 
-/// The recent past of a voter.
+/// What the watchdog remembers about a voter between ticks.
 #[derive(Debug, Default)]
 struct VoterState {
     progress: FollowerProgress,
@@ -63,7 +66,7 @@ impl VoterState {
         let has = |what: fn(VoterHealth) -> bool| voter.health.is_some_and(what);
         let is_overdue =
             self.progress.stuck_for() >= overdue || voter.is_late || has(|its| its.misses_leader);
-        // Another leader would not repair the voter's disk.
+        // Ignore a follower whose own disk is stalled: a transfer would not help it.
         let is_faulty = is_overdue && !has(|its| its.is_stalled);
         let is_ready = !is_faulty && self.progress.lag(now) < overdue && has(VoterHealth::is_fit);
         self.faulty_ticks = streak(self.faulty_ticks, is_faulty);
@@ -73,7 +76,7 @@ impl VoterState {
     }
 }
 
-/// The state for one term and one set of voters.
+/// The leader's failure detector, for one term and one set of voters.
 #[derive(Debug)]
 pub(super) struct Watchdog {
     leader: u64,
@@ -95,13 +98,13 @@ pub(super) struct Watchdog {
     confirmed: BTreeSet<u64>,
     /// Ticks until the next check of a known fault.
     pause: u32,
-    /// The length of the pause after the next series of checks.
+    /// Ticks to pause after the next series of checks.
     next_pause: u32,
-    /// Ticks until a check for a priority, a check with large probes, and a delay of leases are allowed again.
+    /// Ticks until a check for a priority, a check with large probes, and a postponement of lease expiry are allowed again.
     priority_pause: u32,
     large_pause: u32,
     expiry_pause: u32,
-    /// Ticks for which the last false alarm still counts, and the last result that was not acted on because of one.
+    /// Ticks until the last false alarm is forgotten, and until the last check that found a better leader is.
     false_alarm: u32,
     unconfirmed: u32,
 }
@@ -194,7 +197,7 @@ impl Watchdog {
         (check != Check::Large || self.large_pause == 0).then_some(check)
     }
 
-    /// `is_faultless` is whether all probes have succeeded.
+    /// Schedules the next check. `is_faultless` is whether all probes have succeeded, in which case the fault may be a false alarm.
     pub(super) fn check_ended(&mut self, is_faultless: bool) {
         // At the beginning of a term, voters still report that they missed the previous leader.
         let is_settled = self.now > self.tick * limits::ELECTION;

@@ -20,11 +20,11 @@ const IDS_MAX: usize = 256;
 const RENEWALS_MAX: usize = 4096;
 /// Longest pause between two checks. It is shorter than any lease, so that new leases and a lost quorum are noticed
 /// in time.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause after an attempt that failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// Shortest pause between two checks, for each lease that the first had to look at. A check looks at all leases that are kept
-/// alive, and holds up the state machine meanwhile.
+/// Minimum pause between two checks, in microseconds for each lease that the first has scanned. A check scans all leases that are kept
+/// alive, and blocks the state machine meanwhile.
 const PAUSE_PER_LEASE_US: u64 = 20;
 /// Members before release 0.1.2 tell the time left by their own clocks, which fall behind when they restart. For them, the
 /// replicated clock advances at least this often while there are leases.
@@ -46,7 +46,7 @@ impl Expiry {
         loop {
             let pause = match leadership.own_term() {
                 Some(term) => self.step_with_quorum(term).await.unwrap_or(RETRY_PAUSE),
-                None => LOOK_INTERVAL,
+                None => CHECK_INTERVAL,
             };
             if !pause.is_zero() {
                 leadership.changed(Instant::now() + pause).await;
@@ -78,27 +78,27 @@ impl Expiry {
         // In a standby, leases end when they end in the source. After its promotion they begin anew.
         if keeper.store.with_state(|state| state.source().is_some()) {
             keeper.with_ledger(term, |ledger, _, _| ledger.is_restarted = false);
-            return Some(LOOK_INTERVAL);
+            return Some(CHECK_INTERVAL);
         }
-        let look = keeper.with_ledger(term, |ledger, state, now_ms| {
+        let scan = keeper.with_ledger(term, |ledger, state, now_ms| {
             let is_tick_due = state.leases().len() > 0 && now_ms >= state.clock_ms() + TICK_MS;
             let due = ledger.is_restarted.then(|| ledger.due(state, now_ms, IDS_MAX));
             Some((due?, now_ms, is_tick_due))
         });
-        match look.flatten() {
+        match scan.flatten() {
             None => self.restart_all(term).await?,
-            // Their renewals may be stuck on the way here, and the next leader restarts them.
-            Some((Due::Now(_), ..)) if self.leader_transfer.is_considered() => return Some(RETRY_PAUSE),
+            // Renewals of these leases may be stuck at a faulty voter, and the next leader would restart the leases.
+            Some((Due::Now(_), ..)) if self.leader_transfer.may_transfer() => return Some(RETRY_PAUSE),
             Some((Due::Now(ids), ..)) => self.expire(term, ids).await?,
             Some((_, _, true)) if !keeper.releases.all_have(Feature::RenewalsInMemory) => {
                 self.expire(term, Vec::new()).await?
             }
-            Some((Due::Later { next_ms, looked_at }, now_ms, _)) => {
-                let rest = Duration::from_micros(looked_at as u64 * PAUSE_PER_LEASE_US);
+            Some((Due::Later { next_ms, scanned }, now_ms, _)) => {
+                let pause_min = Duration::from_micros(scanned as u64 * PAUSE_PER_LEASE_US);
                 return Some(
                     Duration::from_millis(next_ms - now_ms)
-                        .max(rest)
-                        .min(LOOK_INTERVAL),
+                        .max(pause_min)
+                        .min(CHECK_INTERVAL),
                 );
             }
         }
@@ -106,7 +106,7 @@ impl Expiry {
     }
 
     async fn restart_all(&self, term: u64) -> Option<()> {
-        // Otherwise the list could lack a lease of an earlier term.
+        // Without the barrier, the list could lack a lease of an earlier term.
         self.keeper
             .read_index
             .barrier(Instant::now() + TIMEOUT)
@@ -124,7 +124,7 @@ impl Expiry {
             .with_ledger(term, |ledger, _, _| ledger.is_restarted = true)
     }
 
-    /// Without IDs, only advances the replicated clock.
+    /// Proposes the expiry of leases. Without IDs, the command only advances the replicated clock.
     async fn expire(&self, term: u64, ids: Vec<i64>) -> Option<()> {
         // A leader that was disconnected or suspended learns here that it has no quorum. An expiry that it appended
         // nevertheless could be committed later, although the clients had no chance to renew.

@@ -1,4 +1,4 @@
-//! What a leader knows about leases beyond the replicated state, without I/O or a clock.
+//! The leader's in-memory record of lease renewals and pending expiries. Has no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,13 +17,13 @@ pub(super) struct Ledger {
     expiring: BTreeSet<i64>,
 }
 
-/// What is to be done about expiry.
+/// The result of a scan for expired leases.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Due {
     /// Expire these leases.
     Now(Vec<i64>),
-    /// No present lease ends before `next_ms`. Finding that out took a look at `looked_at` leases.
-    Later { next_ms: u64, looked_at: usize },
+    /// No existing lease ends before `next_ms`. `scanned` is the number of leases that were examined.
+    Later { next_ms: u64, scanned: usize },
 }
 
 impl Ledger {
@@ -60,7 +60,7 @@ impl Ledger {
         Some(if self.is_restarted {
             self.end_ms(id, lease).saturating_sub(now_ms)
         } else {
-            // The previous leader may have renewed it a moment ago.
+            // The previous leader may have renewed the lease a moment ago.
             ttl_ms(lease)
         })
     }
@@ -90,13 +90,13 @@ impl Ledger {
             self.renewed_ms.retain(|id, _| state.lease(*id).is_some());
         }
         let mut next_ms = u64::MAX;
-        let mut looked_at = 0;
+        let mut scanned = 0;
         for (replicated_ms, id) in state.lease_ends() {
             if replicated_ms > now_ms {
                 next_ms = next_ms.min(replicated_ms);
                 break;
             }
-            looked_at += 1;
+            scanned += 1;
             let end_ms = self.end_ms(id, state.lease(id).expect("it is listed"));
             if end_ms <= now_ms {
                 self.expiring.insert(id);
@@ -104,7 +104,7 @@ impl Ledger {
                 next_ms = next_ms.min(end_ms);
             }
         }
-        Due::Later { next_ms, looked_at }
+        Due::Later { next_ms, scanned }
     }
 
     fn end_ms(&self, id: i64, lease: LeaseTerm) -> u64 {
@@ -188,7 +188,7 @@ mod tests {
         Renew(i64),
         /// The leader looks for leases to expire, whatever has become of its last attempt.
         Choose,
-        /// It appends their expiry, and may miss the outcome.
+        /// The leader appends the expiry of the chosen leases, and may miss the outcome.
         Propose {
             learns_outcome: bool,
         },

@@ -4,9 +4,9 @@
 //! | module | contents |
 //! | --- | --- |
 //! | `renew` | batches the renewals that arrive at a node |
-//! | `route` | takes questions about leases to the leader |
-//! | `keeper` | answers them there |
-//! | `ledger` | what the leader remembers |
+//! | `route` | forwards renewals and TTL queries to the leader |
+//! | `keeper` | answers those requests on the leader |
+//! | `ledger` | the leader's in-memory record of renewals |
 //! | `expire` | restarts all leases in a new term, and ends those whose time is up |
 //!
 //! Grants, revocations and expiries go through the log. Renewals do not: the leader keeps them in memory, so leases that are

@@ -28,9 +28,9 @@ const SILENCE: Duration = Duration::from_secs(2);
 /// Why the cluster rejects this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Refused {
-    /// It was a member, but has been removed.
+    /// The node was a member, but has been removed.
     Removed,
-    /// It cannot become a member, for this reason.
+    /// The node cannot become a member, for this reason.
     Never(String),
 }
 
@@ -82,7 +82,7 @@ impl Announced {
         let mut is_known = false;
         loop {
             if is_known {
-                let notified = self.membership.look_again.notified();
+                let notified = self.membership.recheck_membership.notified();
                 let is_notified = tokio::time::timeout(SILENCE, notified).await.is_ok();
                 let leads = self.membership.leadership.current() == Leader::Here;
                 if !is_notified && (leads || (self.is_listed() && self.heard.ago() < SILENCE)) {
@@ -151,9 +151,10 @@ impl Announced {
     fn note_admission(&mut self) {
         self.request.join = false;
         if let Err(error) = block_in_place(|| {
-            self.local
-                .lock()
-                .update(|identity| (identity.joining, identity.leaving) = (false, false))
+            self.local.lock().update(|identity| {
+                identity.joining = false;
+                identity.leaving = false;
+            })
         }) {
             tracing::warn!(%error, "cannot record that this node is a member");
         }

@@ -72,16 +72,16 @@ pub(crate) enum Action {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Kept {
-    /// No learner can replace it, and removing it would leave too few voters.
+    /// No learner can replace the member, and removing it would leave too few voters.
     #[error("no learner has caught up, and fewer than --min-voters would be left")]
     TooFewVoters,
     /// Other voters do not respond either, but may still return.
     #[error("the quorum is at risk: some of the other voters do not respond, or are stalled")]
     QuorumInDoubt,
-    /// A client added it, and it has no vote, so removing it is up to the client.
+    /// A client added the member, and it has no vote, so removing it is up to the client.
     #[error("a client added it as a learner, or has not started it yet")]
     AddedByClient,
-    /// It is stalled, and there is no learner to replace it, or it has no vote.
+    /// The member is stalled, and either has no vote or no learner to replace it.
     #[error("it still responds, and no learner replaces it")]
     Responds,
     /// Silent members are never removed.
@@ -99,7 +99,7 @@ impl Roster {
         }
         let mut due: Vec<u64> = self.peers.keys().copied().filter(|id| self.is_due(*id)).collect();
         due.sort_by_key(|id| std::cmp::Reverse(self.peers[id].failed_for()));
-        if let Some(action) = due.into_iter().find_map(|id| self.fate(id).ok()) {
+        if let Some(action) = due.into_iter().find_map(|id| self.action_for_failed(id).ok()) {
             return Some(action);
         }
         let ids = self.to_promote();
@@ -124,7 +124,7 @@ impl Roster {
     ///
     /// # Errors
     /// The reason if it is kept.
-    pub(crate) fn fate(&self, id: u64) -> Result<Action, Kept> {
+    pub(crate) fn action_for_failed(&self, id: u64) -> Result<Action, Kept> {
         let peer = &self.peers[&id];
         if self.due_after(id).is_none() {
             return Err(Kept::ReapingIsOff);
@@ -214,7 +214,7 @@ impl Roster {
     }
 
     /// Whether two members are the same machine, because a node that lost its data has joined with a new ID.
-    fn is_double(&self, a: u64, b: u64) -> bool {
+    fn is_same_machine(&self, a: u64, b: u64) -> bool {
         let one = &self.peers[&a].member;
         let other = &self.peers[&b].member;
         a != b
@@ -230,15 +230,18 @@ impl Roster {
         let promoted = self.voters().filter(|(_, voter)| !peer.votes && voter.works());
         let mut successors = self.ready(MemberRole::Joined);
         successors.extend(promoted.map(|(other, _)| other));
-        !peer.answers && successors.into_iter().any(|other| self.is_double(id, other))
+        !peer.answers
+            && successors
+                .into_iter()
+                .any(|other| self.is_same_machine(id, other))
     }
 
     /// The learner that replaces a voter.
     fn replacement(&self, gone: u64) -> Option<u64> {
         let remaining: BTreeSet<u64> = self.voters().map(|(id, _)| id).filter(|id| *id != gone).collect();
-        let is_free = |id: &u64| !remaining.iter().any(|voter| self.is_double(*id, *voter));
+        let is_free = |id: &u64| !remaining.iter().any(|voter| self.is_same_machine(*id, *voter));
         let ready = self.ready(MemberRole::Joined).into_iter().filter(is_free);
-        let (doubles, others): (Vec<u64>, Vec<u64>) = ready.partition(|id| self.is_double(*id, gone));
+        let (doubles, others): (Vec<u64>, Vec<u64>) = ready.partition(|id| self.is_same_machine(*id, gone));
         let candidates = if doubles.is_empty() { others } else { doubles };
         self.most_spread(&remaining, &candidates)
     }
@@ -258,7 +261,7 @@ impl Roster {
     fn to_promote(&self) -> BTreeSet<u64> {
         let mut voters: BTreeSet<u64> = self.voters().map(|(id, _)| id).collect();
         voters.extend(self.ready(MemberRole::Voter));
-        let is_free = |id: &u64| !self.voters().any(|(voter, _)| self.is_double(*id, voter));
+        let is_free = |id: &u64| !self.voters().any(|(voter, _)| self.is_same_machine(*id, voter));
         let mut candidates: Vec<u64> = self
             .ready(MemberRole::Joined)
             .into_iter()

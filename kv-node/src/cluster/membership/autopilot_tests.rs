@@ -147,11 +147,14 @@ fn why_a_member_stays() {
         ("v v v p", 3, Kept::AddedByClient),
         ("v v v s!", 3, Kept::AddedByClient),
     ] {
-        assert_eq!(roster(members).fate(id), Err(expected), "{members}");
+        assert_eq!(roster(members).action_for_failed(id), Err(expected), "{members}");
     }
     let mut off = roster("v v v! l");
     off.policy.reap_after = None;
-    assert_eq!((off.decide(), off.fate(2)), (None, Err(Kept::ReapingIsOff)));
+    assert_eq!(
+        (off.decide(), off.action_for_failed(2)),
+        (None, Err(Kept::ReapingIsOff))
+    );
     // A voter that is long gone does not keep a member that lost its data from replacing itself.
     let mut off = roster("v v v v! v? l=4");
     off.policy.reap_after = None;
@@ -239,7 +242,8 @@ proptest! {
             let Some(action) = before.decide() else { return Ok(()) };
             apply(&mut roster, &action);
             let votes = |roster: &Roster| roster.voters().map(|(id, _)| id).collect::<BTreeSet<u64>>();
-            let (old, new) = (votes(&before), votes(&roster));
+            let old = votes(&before);
+            let new = votes(&roster);
             for id in old.difference(&new) {
                 prop_assert!(!before.peers[id].works(), "{id} works: {action:?}");
                 prop_assert!(!before.peers[id].answers || new.len() == old.len(), "{id} answers: {action:?}");

@@ -6,7 +6,7 @@ use openraft::{ChangeMembers, async_runtime::watch::WatchReceiver};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    ChangePermit, Membership, Undone,
+    ChangeFailure, ChangePermit, Membership,
     rules::{Change, Changed, Refusal, Roster},
 };
 use crate::{
@@ -40,7 +40,7 @@ pub enum ChangeError {
     /// No leader was found in time. Nothing has changed.
     #[error("no leader")]
     NoLeader,
-    /// It may have been made, or may still be.
+    /// The change may have been made, or may still be.
     #[error("the outcome of the membership change is unknown")]
     Unknown,
 }
@@ -160,8 +160,8 @@ impl Membership {
                     members: MemberInfo::all(&self.raft),
                 })
             }
-            Err(Undone::NotMade) => ChangeAnswer::NotLeader,
-            Err(Undone::Unknown(error)) => {
+            Err(ChangeFailure::NotMade) => ChangeAnswer::NotLeader,
+            Err(ChangeFailure::Unknown(error)) => {
                 tracing::warn!(error, "the outcome of a membership change is unknown");
                 ChangeAnswer::Unknown
             }
@@ -199,7 +199,7 @@ impl Membership {
         let client = self.client.clone();
         kv_process::spawn(async move {
             for url in member.former_peer_urls.iter().chain(&member.peer_urls) {
-                if let Err(error) = client.look_again(url).await {
+                if let Err(error) = client.recheck_membership(url).await {
                     tracing::debug!(url, %error, "cannot notify the removed member");
                 }
             }

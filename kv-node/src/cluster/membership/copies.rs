@@ -1,4 +1,4 @@
-//! Copies the member list to where it is needed without consensus: the network layer and the disk.
+//! Caches the member list where it is needed without consensus: in the network layer and on disk.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -67,7 +67,7 @@ pub(crate) use announce::{Announced, Refused};
 
 /// How long a joining node waits for a live member with its name or address to stop responding. After a node has
 /// lost its data, that member is its former self.
-const NAMESAKE_SILENT_WITHIN: Duration = Duration::from_secs(2);
+const NAME_CONFLICT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a change waits for the previous one to be committed.
 const COMMITTED_WITHIN: Duration = Duration::from_secs(2);
@@ -89,14 +89,14 @@ pub struct Membership {
     /// Wakes autopilot.
     change_due: Arc<Notify>,
     /// Wakes the task that checks whether this node is still a member.
-    look_again: Arc<Notify>,
+    recheck_membership: Arc<Notify>,
 }
 
-/// Why a change was not made.
-enum Undone {
+/// Why a membership change did not succeed.
+enum ChangeFailure {
     /// Certainly not made: this node does not lead, or another change is in progress.
     NotMade,
-    /// It may have been made, or may still be.
+    /// The change may have been made, or may still be.
     Unknown(String),
 }
 
@@ -109,7 +109,7 @@ struct ChangePermit {
 }
 
 impl Membership {
-    /// Creates it for a running node. Clients may add up to `learners_max` learners.
+    /// Creates the membership of a running node. Clients may add up to `learners_max` learners.
     pub(crate) fn new(
         cluster_id: u64,
         raft: Raft,
@@ -133,7 +133,7 @@ impl Membership {
             health: Arc::new(health.into()),
             decisions: Arc::default(),
             change_due: Arc::default(),
-            look_again: Arc::default(),
+            recheck_membership: Arc::default(),
         }
     }
 
@@ -168,7 +168,7 @@ impl Membership {
             ));
         }
         if request.join
-            && let Some(why) = self.namesake(&request).await
+            && let Some(why) = self.name_conflict(&request).await
         {
             return MemberAnswer::Refused(why);
         }
@@ -201,8 +201,8 @@ impl Membership {
         };
         match self.change(change).await {
             Ok(()) => MemberAnswer::Done,
-            Err(Undone::NotMade) => MemberAnswer::Leader(None),
-            Err(Undone::Unknown(error)) => {
+            Err(ChangeFailure::NotMade) => MemberAnswer::Leader(None),
+            Err(ChangeFailure::Unknown(error)) => {
                 tracing::warn!(error, "cannot change the membership");
                 MemberAnswer::Leader(None)
             }
@@ -211,7 +211,7 @@ impl Membership {
 
     /// Why a node must not join: a member with its address or name is alive. A machine that lost its data also
     /// returns with the same name and address, but its former self has stopped responding by then, or will soon.
-    async fn namesake(&self, request: &MemberRequest) -> Option<String> {
+    async fn name_conflict(&self, request: &MemberRequest) -> Option<String> {
         let taken = || {
             let peers = self.roster().peers;
             peers.into_iter().find_map(|(id, peer)| {
@@ -220,7 +220,7 @@ impl Membership {
                 (is_other && (shares || peer.member.name == request.member.name)).then_some((id, peer.member))
             })
         };
-        let deadline = Instant::now() + NAMESAKE_SILENT_WITHIN.max(2 * self.answered_within());
+        let deadline = Instant::now() + NAME_CONFLICT_TIMEOUT.max(2 * self.answered_within());
         loop {
             let (id, member) = taken()?;
             if Instant::now() >= deadline {
@@ -269,24 +269,24 @@ impl Membership {
         committed.get_node(&node_id).cloned()
     }
 
-    async fn change(&self, change: ChangeMembers<u64, Member>) -> Result<(), Undone> {
+    async fn change(&self, change: ChangeMembers<u64, Member>) -> Result<(), ChangeFailure> {
         use ChangeMembershipError as Refused;
         let changed = unless_closed(&self.raft, self.raft.change_membership(change, false)).await;
-        match changed.ok_or_else(|| Undone::Unknown("this node is stopping".to_owned()))? {
+        match changed.ok_or_else(|| ChangeFailure::Unknown("this node is stopping".to_owned()))? {
             Ok(done) => {
-                self.sees(&done.log_id).await;
+                self.until_reported(&done.log_id).await;
                 Ok(())
             }
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
                 Refused::InProgress(_) | Refused::UncommittedLeaderLog(_),
-            ))) => Err(Undone::NotMade),
-            Err(error) => Err(Undone::Unknown(error.to_string())),
+            ))) => Err(ChangeFailure::NotMade),
+            Err(error) => Err(ChangeFailure::Unknown(error.to_string())),
         }
     }
 
     /// Waits until openraft's metrics include a change. openraft completes the call first, and callers that are
     /// notified must see the change.
-    async fn sees(&self, change: &LogId) {
+    async fn until_reported(&self, change: &LogId) {
         let mut metrics = Roles::of(&self.raft);
         let is_behind = |metrics: &RaftServerMetrics<TypeConfig>| {
             metrics.membership_config.log_id().as_ref() < Some(change)
@@ -416,8 +416,8 @@ impl Members for Membership {
         members.map(|(id, member)| (*id, member.clone())).collect()
     }
 
-    fn look_again(&self) {
-        self.look_again.notify_one();
+    fn recheck_membership(&self) {
+        self.recheck_membership.notify_one();
     }
 
     fn autopilot(&self) -> Option<Report> {

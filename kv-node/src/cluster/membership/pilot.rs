@@ -4,7 +4,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use openraft::{ChangeMembers, async_runtime::watch::WatchReceiver};
 
-use super::{Membership, Undone, autopilot::Action};
+use super::{ChangeFailure, Membership, autopilot::Action};
 use crate::{
     consensus::{
         health::follower::Replication,
@@ -107,7 +107,7 @@ impl Membership {
         self.health.lock().record(self.started.elapsed(), term, answers);
     }
 
-    async fn act(&self) -> Result<(), Undone> {
+    async fn act(&self) -> Result<(), ChangeFailure> {
         let Some(_permit) = self.begin().await else {
             return Ok(());
         };
@@ -120,7 +120,7 @@ impl Membership {
 
     /// Executes a planned change, and records it in the log and the report. The caller must have permission to
     /// change the membership.
-    pub(super) async fn carry_out(&self, action: Action) -> Result<(), Undone> {
+    pub(super) async fn carry_out(&self, action: Action) -> Result<(), ChangeFailure> {
         let name_of = |id: u64| {
             self.member(id)
                 .map_or_else(|| format!("{id:x}"), |member| member.name)
@@ -139,10 +139,10 @@ impl Membership {
         let done = self.change(action.steps(&self.raft)).await;
         let error = match &done {
             Ok(()) => None,
-            Err(Undone::NotMade) => Some(
+            Err(ChangeFailure::NotMade) => Some(
                 "skipped: this node is no longer the leader, or another change is in progress".to_owned(),
             ),
-            Err(Undone::Unknown(error)) => Some(error.clone()),
+            Err(ChangeFailure::Unknown(error)) => Some(error.clone()),
         };
         if let Some(error) = &error {
             tracing::warn!(

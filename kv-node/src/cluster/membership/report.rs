@@ -23,7 +23,7 @@ pub struct Report {
     pub max_voters: usize,
     /// `--reap-after`; 0: never.
     pub reap_after_ms: u64,
-    /// By id.
+    /// The members, sorted by ID.
     pub members: Vec<MemberReport>,
     /// The latest decisions of this leader, the newest first.
     pub decisions: Vec<DecisionReport>,
@@ -44,23 +44,23 @@ impl Report {
 /// A member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberReport {
-    /// Its id.
+    /// The member's id.
     pub id: String,
-    /// Its name; empty until it has started once.
+    /// The member's name; empty until it has started once.
     pub name: String,
     /// `--zone`.
     pub zone: String,
-    /// Its role.
+    /// The member's role.
     pub role: Role,
-    /// Its health.
+    /// The member's health.
     pub health: MemberHealth,
-    /// Whether it is stalled. Releases without [`MemberHealth::Stalled`] could not read that, so between nodes its health is
-    /// `catching_up`: see [`Report::with_stalls`].
+    /// Whether the member is stalled. Releases without [`MemberHealth::Stalled`] could not read that variant, so between nodes its health
+    /// is `catching_up`: see [`Report::with_stalls`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_stalled: bool,
-    /// For how many milliseconds it has been responding, silent or stalled, as seen by this leader.
+    /// For how many milliseconds the member has been responding, silent or stalled, as seen by this leader.
     pub for_ms: u64,
-    /// What happens to it next if nothing changes.
+    /// What autopilot will do with the member if nothing changes.
     pub next: Option<Next>,
 }
 
@@ -68,11 +68,11 @@ pub struct MemberReport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// It leads.
+    /// The member leads.
     Leader,
-    /// It has a vote.
+    /// The member has a vote.
     Voter,
-    /// It has no vote.
+    /// The member has no vote.
     Learner,
 }
 
@@ -80,17 +80,17 @@ pub enum Role {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MemberHealth {
-    /// It responds and has (nearly) caught up.
+    /// The member responds and has (nearly) caught up.
     Healthy,
-    /// It responds, but has not caught up yet.
+    /// The member responds, but has not caught up yet.
     CatchingUp,
-    /// It responds, but stores nothing, so it does not count towards the quorum.
+    /// The member responds, but stores nothing, so it does not count towards the quorum.
     Stalled,
-    /// It does not respond.
+    /// The member does not respond.
     Silent,
-    /// A client added it, but it has never been started.
+    /// A client added the member, but it has never been started.
     Unstarted,
-    /// It leads, but too few voters respond: nothing can be written.
+    /// The member leads, but too few voters respond: nothing can be written.
     NoQuorum,
 }
 
@@ -103,7 +103,7 @@ pub struct DecisionReport {
     pub action: String,
     /// The names of the members concerned. If one replaces another, the removed member comes first.
     pub members: Vec<String>,
-    /// Their ids.
+    /// The IDs of the members concerned.
     pub ids: Vec<String>,
     /// Why the change may have failed.
     #[serde(skip_serializing_if = "Option::is_none")]

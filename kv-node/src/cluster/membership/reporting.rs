@@ -75,7 +75,7 @@ impl Roster {
         for peer in then.peers.values_mut().filter(|peer| !peer.works()) {
             *peer.stalled_for.as_mut().unwrap_or(&mut peer.same_for) += wait;
         }
-        let by = match then.fate(id) {
+        let by = match then.action_for_failed(id) {
             Ok(Action::Replace { by, .. }) => Some(format!("{by:x}")),
             Ok(_) => None,
             Err(kept) => return keep(kept),

@@ -20,9 +20,9 @@ use crate::{
 pub enum Change {
     /// Add a member, whose node will be started later.
     Add {
-        /// Its URLs for other nodes.
+        /// The member's URLs for other nodes.
         peer_urls: Vec<String>,
-        /// Whether it remains a learner until it is promoted.
+        /// Whether the member remains a learner until it is promoted.
         is_learner: bool,
     },
     /// Remove a member. Its ID is never used again.
@@ -34,7 +34,7 @@ pub enum Change {
     Update {
         /// The ID of the member.
         id: u64,
-        /// Its new URLs for other nodes.
+        /// The member's new URLs for other nodes.
         peer_urls: Vec<String>,
     },
     /// Make a learner a voter.
@@ -96,17 +96,17 @@ pub enum Refusal {
 /// A member as the leader sees it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Peer {
-    /// Its entry in the membership.
+    /// The member's entry in the membership.
     pub member: Member,
-    /// Whether it has a vote in Raft.
+    /// Whether the member has a vote in Raft.
     pub votes: bool,
-    /// Whether it has responded to the leader recently. Always `true` for the leader itself.
+    /// Whether the member has responded to the leader recently. Always `true` for the leader itself.
     pub answers: bool,
-    /// Whether its log has (nearly) caught up with the leader's.
+    /// Whether the member's log has (nearly) caught up with the leader's.
     pub is_in_sync: bool,
-    /// For how long it has stored nothing, if it responds, lacks entries, and that has lasted too long.
+    /// For how long the member has stored nothing, if it responds, lacks entries, and that has lasted too long.
     pub stalled_for: Option<Duration>,
-    /// For how long it has been responding or silent, as seen by this leader.
+    /// For how long the member has been responding or silent, as seen by this leader.
     pub same_for: Duration,
 }
 
@@ -116,17 +116,17 @@ impl Peer {
         self.votes || self.member.role == MemberRole::Voter
     }
 
-    /// Whether it helps to commit entries, or will once it has caught up.
+    /// Whether the member helps to commit entries, or will once it has caught up.
     pub(crate) fn works(&self) -> bool {
         self.answers && self.stalled_for.is_none()
     }
 
-    /// For how long it has been silent or stalled; zero if it works.
+    /// For how long the member has been silent or stalled; zero if it works.
     pub(crate) fn failed_for(&self) -> Duration {
         self.stalled_for.unwrap_or_else(|| self.silent_for())
     }
 
-    /// For how long it has been silent; zero if it responds.
+    /// For how long the member has been silent; zero if it responds.
     pub(crate) fn silent_for(&self) -> Duration {
         if self.answers {
             Duration::ZERO
