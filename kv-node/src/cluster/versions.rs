@@ -37,6 +37,7 @@ impl Versions {
             self.confirmed = self.own;
         }
         self.confirmed = round.values().flatten().copied().fold(self.confirmed, u32::min);
+        assert!(self.confirmed <= self.own, "this node speaks the common version");
         self.last_round = round;
     }
 

@@ -90,6 +90,10 @@ impl LeaderTransfer {
             _ = join_all(following) => unreachable!("there are other voters, and they are followed for ever"),
             chosen = self.await_successor(voters, &health) => chosen,
         };
+        assert!(
+            to != self.own_id() && voters.contains(&to),
+            "the successor is another voter"
+        );
         if check == Check::Priority {
             tracing::info!(
                 to = format!("{to:x}"),

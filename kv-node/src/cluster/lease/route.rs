@@ -152,6 +152,7 @@ impl Route {
                 error
             }
         })?;
+        assert_eq!(answer.values.len(), ids.len(), "each lease has one value");
         if answer.is_final {
             return Ok(answer.values);
         }

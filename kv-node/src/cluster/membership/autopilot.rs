@@ -276,6 +276,10 @@ impl Roster {
             voters.insert(next);
             chosen.insert(next);
         }
+        assert!(
+            chosen.is_empty() || (voters.len() % 2 == 1 && voters.len() <= self.policy.max_voters),
+            "promotions leave an odd number of voters, within the maximum"
+        );
         chosen
     }
 }

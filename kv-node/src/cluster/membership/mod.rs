@@ -271,6 +271,10 @@ impl Membership {
 
     async fn change(&self, change: ChangeMembers<u64, Member>) -> Result<(), ChangeFailure> {
         use ChangeMembershipError as Refused;
+        assert!(
+            self.one_at_a_time.try_lock().is_err(),
+            "a membership change needs the permit"
+        );
         let changed = unless_closed(&self.raft, self.raft.change_membership(change, false)).await;
         match changed.ok_or_else(|| ChangeFailure::Unknown("this node is stopping".to_owned()))? {
             Ok(done) => {
