@@ -368,6 +368,10 @@ fn respond(
             responder.send(EntryOutcome(outcome));
         }
     }
+    assert!(
+        outcomes.next().is_none() && decided.next().is_none(),
+        "each outcome belongs to an entry"
+    );
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {

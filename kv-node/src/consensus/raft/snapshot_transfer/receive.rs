@@ -90,6 +90,7 @@ impl Arrival {
     }
 
     fn park(&mut self, install: Install, stop: CancellationToken) {
+        assert!(self.0.is_none(), "at most one incomplete snapshot is kept");
         let until = tokio::time::Instant::now() + KEPT_FOR;
         *self.0 = Some(Parked { install, until });
         let place = Arc::downgrade(OwnedMutexGuard::mutex(&self.0));
