@@ -1,27 +1,25 @@
 """Scenarios with a copy of the cluster: its archive, and a standby."""
 
 import json
-import secrets
 from functools import partial
 
 from launcher import binaries
-from launcher.client import Client
+from launcher.minio import Minio
 from launcher.processes import Failure, say
 
-from .gateway import CALL_SECONDS_MAX
 from .release import Release, Values, variables
 from .trial import Trial
-
-BUCKET = "backups"
-ARCHIVE = f"s3://{BUCKET}/quorate"
-S3_PORT = 9000
 
 
 def archive(trial: Trial) -> None:
     """a release and its volumes are deleted, and another starts from its archive in MinIO"""
-    namespace, access = trial.namespace, _start_s3_server(trial)
+    namespace = trial.namespace
+    minio = Minio(binaries.minio(), trial.processes, trial.family.machine)
+    minio.start()
+    url = minio.url("archive")
+    access = minio.access()
     namespace.kubectl("create", "secret", "generic", "s3", *(f"--from-literal={name}={value}" for name, value in access.items()))
-    values = variables(QUORATE_ARCHIVE=ARCHIVE) | {"extraEnvVarsSecret": "s3"}
+    values = variables(QUORATE_ARCHIVE=url) | {"extraEnvVarsSecret": "s3"}
     release = trial.install(trial.release(values))
     archived = _wait_until_archived(trial, release)
     say("  deleting the release and its volumes")
@@ -30,12 +28,12 @@ def archive(trial: Trial) -> None:
     trial.load.stop()
     trial.check_history()
 
-    (timeline,) = json.loads(namespace.run(binaries.quorate(), "archive", "list", ARCHIVE, "-w", "json", **access))["timelines"]
+    (timeline,) = json.loads(namespace.run(binaries.quorate(), "archive", "list", url, "-w", "json", **access))["timelines"]
     last, lost = timeline["spans"][-1]["last"]["revision"], trial.history
     if last < archived:
         raise Failure(f"the archive ends at revision {last}, but the status had said {archived}")
     say(f"  the archive ends at revision {last}, and the last acknowledged write has {max(lost.acknowledged.values())}")
-    source = {"startFromArchive": {"enabled": True, "url": ARCHIVE, "to": last}}
+    source = {"startFromArchive": {"enabled": True, "url": url, "to": last}}
     restored = trial.release(values | source | _passwords_of(release), "quorate-restored")
     trial.begin_history("restored/")
     trial.install(restored)
@@ -88,32 +86,3 @@ def _wait_until_archived(trial: Trial, release: Release) -> int:
     return int(
         release.wait_for_status("archive", what, lambda report: report.get("backup_unix_ms") and report["revision"] >= written)["revision"]
     )
-
-
-def _start_s3_server(trial: Trial) -> dict[str, str]:
-    """Returns the variables with which pods reach it."""
-    objects, address, password = (
-        trial.namespace.folder / "objects",
-        f"{trial.family.url_host(trial.family.machine)}:{S3_PORT}",
-        secrets.token_hex(16),
-    )
-    command = [binaries.minio(), "server", "--quiet", f"--address={address}", f"--certs-dir={trial.namespace.folder / 'minio'}", objects]
-    trial.processes.start(
-        "minio",
-        *command,
-        HOME=str(objects.parent),
-        MINIO_ROOT_USER="quorate",
-        MINIO_ROOT_PASSWORD=password,
-        MINIO_UPDATE="off",
-        MINIO_BROWSER="off",
-    )
-    client = Client(S3_PORT, None, CALL_SECONDS_MAX, trial.family.machine)
-    trial.processes.wait_until("MinIO is ready", lambda: client.call_once("GET", "/minio/health/cluster").is_ok)
-    # On a single drive, a bucket is a directory.
-    (objects / BUCKET).mkdir()
-    return {
-        "AWS_ENDPOINT_URL": f"http://{address}",
-        "AWS_REGION": "us-east-1",
-        "AWS_ACCESS_KEY_ID": "quorate",
-        "AWS_SECRET_ACCESS_KEY": password,
-    }

@@ -26,21 +26,13 @@ class Namespace:
         self._commands = count()
 
     def create(self) -> None:
-        # The chart's pods must pass the strictest standard.
-        labels = {"pod-security.kubernetes.io/enforce": "restricted"}
-        self._plane.create("/api/v1/namespaces", {"metadata": {"name": self.name, "labels": labels}})
+        self._plane.create_namespace(self.name)
         anywhere = {"required": {"nodeSelectorTerms": [{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}]}}
         for number in range(VOLUMES):
             # It belongs to root, like a new disk.
             path = self.folder / f"volume-{number}"
             (path / "lost+found").mkdir(mode=0o700, parents=True)
-            spec = {
-                "capacity": {"storage": "100Gi"},
-                "accessModes": ["ReadWriteOnce"],
-                "local": {"path": str(path)},
-                "nodeAffinity": anywhere,
-            }
-            self._plane.create("/api/v1/persistentvolumes", {"metadata": {"name": f"{self.name}-{number}"}, "spec": spec})
+            self._plane.create_volume(f"{self.name}-{number}", {"local": {"path": str(path)}, "nodeAffinity": anywhere})
 
     def delete(self) -> None:
         self.kubectl("delete", "namespace", self.name, "--wait=false")

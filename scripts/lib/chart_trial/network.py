@@ -39,9 +39,6 @@ class Family:
     services: str
     everywhere: str
 
-    def url_host(self, address: str) -> str:
-        return f"[{address}]" if self.version == 6 else address
-
 
 IPV4 = Family(4, "198.51.100.1", "10.244.0.0/16", "10.96.0.0/16", "0.0.0.0/0")
 IPV6 = Family(6, "2001:db8::1", "fd00:10:244::/64", "fd00:10:96::/112", "::/0")

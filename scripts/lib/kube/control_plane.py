@@ -54,6 +54,14 @@ class ControlPlane:
         self._answer("POST", path, body, accepted=409)
         return self.get(f"{path}/{body['metadata']['name']}")
 
+    def create_namespace(self, name: str) -> None:
+        """Its pods must pass the strictest security standard."""
+        self.create("/api/v1/namespaces", {"metadata": {"name": name, "labels": {"pod-security.kubernetes.io/enforce": "restricted"}}})
+
+    def create_volume(self, name: str, source: dict[str, object]) -> None:
+        spec = {"capacity": {"storage": "100Gi"}, "accessModes": ["ReadWriteOnce"], **source}
+        self.create("/api/v1/persistentvolumes", {"metadata": {"name": name}, "spec": spec})
+
     def get(self, path: str) -> Any:
         return self._answer("GET", path).json()
 

@@ -27,10 +27,33 @@ class Target:
     churn: Churn
 
 
+Inject = Callable[[Target], None]
+FAULTS: dict[str, "Fault"] = {}
+
+
+@dataclass
+class Fault:
+    """A decorator that adds its function to `FAULTS`."""
+
+    name: str
+    title: str
+    # Runs only once, and not in the short form.
+    is_long: bool = False
+    # etcd cannot do it, and a balancer stays with its cluster.
+    is_only_for_quorate: bool = False
+
+    def __call__(self, inject: Inject) -> Inject:
+        self.inject = inject
+        FAULTS[self.name] = self
+        return inject
+
+
+@Fault("none", "no fault")
 def _nothing(target: Target) -> None:
     target.processes.sleep(QUIET_SECONDS)
 
 
+@Fault("kill", "leader killed")
 def _kill_leader(target: Target) -> None:
     leader = target.store.leader()
     leader.process.kill()
@@ -44,14 +67,12 @@ def _pause(target: Target, node: Node, seconds: float) -> None:
     node.process.send(signal.SIGCONT)
 
 
+@Fault("pause", f"leader paused for {PAUSE_SECONDS} s")
 def _pause_leader(target: Target) -> None:
     _pause(target, target.store.leader(), PAUSE_SECONDS)
 
 
-def _pause_follower(target: Target) -> None:
-    _pause(target, target.store.other_than(target.store.leader()), LONG_PAUSE_SECONDS)
-
-
+@Fault("restart", "all nodes restarted in turn")
 def _restart_all(target: Target) -> None:
     for node in target.store.nodes:
         target.store.stop(node)
@@ -61,6 +82,7 @@ def _restart_all(target: Target) -> None:
         say(f"  {node.name} is back")
 
 
+@Fault("replace", "leader removed and replaced")
 def _replace_leader(target: Target) -> None:
     leader = target.store.leader()
     target.store.remove(leader)
@@ -69,6 +91,7 @@ def _replace_leader(target: Target) -> None:
     target.store.join(leader)
 
 
+@Fault("restore", "all nodes destroyed, and restored from the archive", is_only_for_quorate=True)
 def _restore(target: Target) -> None:
     store, processes = target.store, target.processes
     # Each round begins an archive of its own, so the leader reports nothing of an earlier one.
@@ -94,6 +117,7 @@ def _restore(target: Target) -> None:
     target.churn.request_again()
 
 
+@Fault("promote", "a standby promoted, and given the addresses", is_only_for_quorate=True)
 def _promote(target: Target) -> None:
     standby = target.store.start_standby()
 
@@ -107,23 +131,6 @@ def _promote(target: Target) -> None:
     target.store.move_to(standby)
 
 
-@dataclass(frozen=True)
-class Fault:
-    title: str
-    inject: Callable[[Target], None]
-    # Runs only once, and not in the short form.
-    is_long: bool = False
-    # etcd cannot do it, and a balancer stays with its cluster.
-    is_only_for_quorate: bool = False
-
-
-FAULTS = {
-    "none": Fault("no fault", _nothing),
-    "kill": Fault("leader killed", _kill_leader),
-    "pause": Fault(f"leader paused for {PAUSE_SECONDS} s", _pause_leader),
-    "restart": Fault("all nodes restarted in turn", _restart_all),
-    "replace": Fault("leader removed and replaced", _replace_leader),
-    "restore": Fault("all nodes destroyed, and restored from the archive", _restore, is_only_for_quorate=True),
-    "promote": Fault("a standby promoted, and given the addresses", _promote, is_only_for_quorate=True),
-    "long-pause": Fault(f"follower paused for {LONG_PAUSE_SECONDS} s", _pause_follower, is_long=True),
-}
+@Fault("long-pause", f"follower paused for {LONG_PAUSE_SECONDS} s", is_long=True)
+def _pause_follower(target: Target) -> None:
+    _pause(target, target.store.other_than(target.store.leader()), LONG_PAUSE_SECONDS)

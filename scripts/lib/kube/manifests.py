@@ -25,10 +25,6 @@ class Namespace:
     processes: Processes
     programs: Path
 
-    def create(self) -> None:
-        labels = {"pod-security.kubernetes.io/enforce": "restricted"}
-        self.plane.create("/api/v1/namespaces", {"metadata": {"name": self.name, "labels": labels}})
-
     def kubectl(self, *arguments: str | Path) -> str:
         flags = ["--kubeconfig", str(self.plane.kubeconfig), "--cache-dir", str(self.processes.folder / "kubectl")]
         return output_of([self.programs / "kubectl", *flags, "--namespace", self.name, *arguments])
@@ -88,13 +84,12 @@ def _create_machines_and_volumes(plane: ControlPlane) -> None:
         metadata = {"name": name, "labels": {"kubernetes.io/hostname": name}}
         plane.create("/api/v1/nodes", {"metadata": metadata, "spec": {"taints": taints}, "status": status})
     for number in range(VOLUMES):
-        spec = {"capacity": {"storage": "100Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/never-mounted"}}
-        plane.create("/api/v1/persistentvolumes", {"metadata": {"name": f"volume-{number}"}, "spec": spec})
+        plane.create_volume(f"volume-{number}", {"hostPath": {"path": "/never-mounted"}})
 
 
 def _check_base(namespace: Namespace) -> None:
     say("applying the Kustomize base")
-    namespace.create()
+    namespace.plane.create_namespace(namespace.name)
     namespace.kubectl("apply", "--validate=strict", "--warnings-as-errors", "--kustomize", ROOT / "deploy/kubernetes/base")
     namespace.expect_nodes([1, 1, 1])
     namespace.expect_waiting_after_drain()
@@ -117,7 +112,7 @@ def _check_chart(namespace: Namespace) -> None:
         return parts["balancer"] == parts["webapp"] == 2 and parts["backup"] > 0
 
     say("installing the Helm chart")
-    namespace.create()
+    namespace.plane.create_namespace(namespace.name)
     upgrade(3)
     namespace.kubectl("create", "job", "backup", "--from=cronjob/quorate-backup")
     namespace.expect_nodes([1, 1, 1])

@@ -4,18 +4,16 @@ import json
 from pathlib import Path
 from typing import Any
 
-from launcher.processes import ROOT, Processes, output_of, say
+from launcher.processes import ROOT, Processes, say
 
 from .control_plane import ControlPlane
+from .manifests import POLL_SECONDS, Namespace
 
 MANIFESTS = ROOT / "examples/shop/kubernetes"
-POLL_SECONDS = 0.5
 
 
 def check(plane: ControlPlane, processes: Processes, programs: Path) -> None:
-    def kubectl(*arguments: str | Path) -> str:
-        cache = processes.folder / "kubectl"
-        return output_of([programs / "kubectl", "--kubeconfig", plane.kubeconfig, "--cache-dir", cache, "-n", "shop", *arguments])
+    kubectl = Namespace("shop", plane, processes, programs).kubectl
 
     def get(*what: str) -> Any:
         return json.loads(kubectl("get", *what, "--output=json"))

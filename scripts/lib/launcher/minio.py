@@ -1,4 +1,4 @@
-"""A real S3 server with one bucket, on the loopback address. Follows crates/chaos/src/minio.rs."""
+"""A real S3 server with one bucket. Follows crates/chaos/src/minio.rs."""
 
 import os
 import secrets
@@ -17,7 +17,8 @@ FOREIGN_VARIABLES = ("AWS_", "MINIO_", "QUORATE_", "ETCD")
 
 
 class Minio:
-    def __init__(self, program: Path, processes: Processes) -> None:
+    def __init__(self, program: Path, processes: Processes, host: str = HOST) -> None:
+        self._host = host
         self._processes = processes
         self._port = processes.reserve_port()
         self._password = secrets.token_hex(16)
@@ -25,7 +26,7 @@ class Minio:
         self._paused_until: float | None = None
         self._process = processes.add("minio")
         certs = processes.folder / "minio/certs"
-        self._process.command = [str(program), "server", "--quiet", f"--address={HOST}:{self._port}", f"--certs-dir={certs}"]
+        self._process.command = [str(program), "server", "--quiet", f"--address={self._host}:{self._port}", f"--certs-dir={certs}"]
         self._process.command.append(str(self._objects))
         self._process.env = self.environment() | {
             "MINIO_ROOT_USER": USER,
@@ -38,19 +39,23 @@ class Minio:
 
     def start(self) -> None:
         self._process.start()
-        client = Client(self._port, None, CALL_SECONDS_MAX)
+        client = Client(self._port, None, CALL_SECONDS_MAX, self._host)
         self._processes.wait_until("MinIO is ready", lambda: client.call_once("GET", "/minio/health/cluster").is_ok)
         # On a single drive, a bucket is a directory. The API for that would need a signature.
         (self._objects / BUCKET).mkdir()
 
     def environment(self) -> dict[str, str]:
-        """With it, a program reaches this server, and asks no metadata service for credentials."""
-        return {name: value for name, value in os.environ.items() if not name.startswith(FOREIGN_VARIABLES)} | {
-            "AWS_ENDPOINT_URL": f"http://{HOST}:{self._port}",
+        """This process's environment, changed so that a program reaches only this server."""
+        own = {name: value for name, value in os.environ.items() if not name.startswith(FOREIGN_VARIABLES)}
+        return own | self.access() | {"NO_PROXY": self._host}
+
+    def access(self) -> dict[str, str]:
+        """With these variables, a program reaches this server, and asks no metadata service for credentials."""
+        return {
+            "AWS_ENDPOINT_URL": f"http://{self._host}:{self._port}",
             "AWS_REGION": "us-east-1",
             "AWS_ACCESS_KEY_ID": USER,
             "AWS_SECRET_ACCESS_KEY": self._password,
-            "NO_PROXY": HOST,
         }
 
     def url(self, path: str) -> str:

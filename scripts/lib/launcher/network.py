@@ -64,13 +64,13 @@ class Network:
     """Only for a process with a network namespace of its own."""
 
     def __init__(self, processes: Processes) -> None:
-        ip("link set lo up", f"address add {ROUTER}/32 dev lo")
+        _ip("link set lo up", f"address add {ROUTER}/32 dev lo")
         for setting, value in [("ip_forward", "1"), ("conf/all/rp_filter", "0"), ("conf/default/rp_filter", "0")]:
             with open(f"/proc/sys/net/ipv4/{setting}", "w") as file:
                 file.write(value)
         self._wire = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
         fcntl.ioctl(self._wire, TUNSETIFF, struct.pack("16sH22x", WIRE.encode(), IFF_TUN_WITHOUT_HEADER))
-        ip(f"link set {WIRE} up txqueuelen 10000", f"route add default dev {WIRE} table 100")
+        _ip(f"link set {WIRE} up txqueuelen 10000", f"route add default dev {WIRE} table 100")
         self._namespaces = [self._add_namespace(member, processes) for member in range(MEMBERS)]
         # By the addresses of source and destination, as in a packet.
         self._links: dict[bytes, Link] = {}
@@ -84,18 +84,18 @@ class Network:
     def impair(self, source: int, destination: int, flaw: Flaw) -> None:
         self._links[socket.inet_aton(address(source)) + socket.inet_aton(address(destination))] = Link(flaw)
         self._rules.append(f"iif to{source} to {address(destination)} lookup 100")
-        ip(f"rule add {self._rules[-1]}")
+        _ip(f"rule add {self._rules[-1]}")
 
     def repair(self) -> None:
         while self._rules:
-            ip(f"rule delete {self._rules.pop()}")
+            _ip(f"rule delete {self._rules.pop()}")
 
     @staticmethod
     def _add_namespace(member: int, processes: Processes) -> str:
         holder = processes.start(f"namespace-{member}", "unshare", "--net", "sleep", "infinity")
         namespace = f"/proc/{holder.pid}/ns/net"
         processes.wait_until("the namespace exists", lambda: os.readlink(namespace) != os.readlink("/proc/self/ns/net"))
-        ip(
+        _ip(
             f"link add name to{member} type veth peer name eth0 netns {holder.pid}",
             f"link set to{member} up",
             f"route add {address(member)} dev to{member} src {ROUTER}",
@@ -118,6 +118,6 @@ class Network:
                 os.write(self._wire, heapq.heappop(under_way)[2])
 
 
-def ip(*commands: str) -> None:
+def _ip(*commands: str) -> None:
     for command in commands:
         output_of(["ip", *command.split()])
