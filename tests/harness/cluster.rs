@@ -1,15 +1,11 @@
 //! A cluster of real processes: its faults, and what tests wait for. [`Launcher`](super::Launcher) makes one.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use kv_client::{Client, Config, prefix_end};
 use kv_proto::etcdserverpb::RangeRequest;
 
 use super::{Process, eventually};
-
-/// Timeout for the nodes to elect a leader, or to catch up. The build is not optimized, and the machine is busy.
-const AGREE_WITHIN: Duration = Duration::from_secs(90);
 
 /// The hash of a node's data at a revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -126,7 +122,7 @@ impl Cluster {
     /// Waits until a node reports itself as leader, and returns its index. Others may still be starting.
     pub(crate) async fn leader(&self) -> usize {
         let client = self.client();
-        eventually("a leader", AGREE_WITHIN, || async {
+        eventually("a leader", || async {
             for at in self.running() {
                 let ids = self.own_id_and_leader(&client, at).await;
                 if ids.is_ok_and(|(own, leader)| own == leader) {
@@ -142,7 +138,7 @@ impl Cluster {
     pub(crate) async fn agreed_leader(&self) -> usize {
         let client = self.client();
         let running = self.running();
-        eventually("a leader that all nodes agree on", AGREE_WITHIN, || async {
+        eventually("a leader that all nodes agree on", || async {
             let mut ids = Vec::new();
             for at in &running {
                 ids.push(self.own_id_and_leader(&client, *at).await?);
@@ -165,7 +161,7 @@ impl Cluster {
     /// The hashes of all running nodes, once they have reached the same revision.
     pub(crate) async fn hashes(&self) -> Vec<StateHash> {
         let client = self.client();
-        eventually("all nodes at one revision", AGREE_WITHIN, || async {
+        eventually("all nodes at one revision", || async {
             let mut hashes = Vec::new();
             for at in self.running() {
                 let member = &self.members[at];

@@ -5,8 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use kv_client::{Client, Config, Error, prefix_end};
-use kv_proto::etcdserverpb::{PutRequest, RangeRequest};
+use kv_proto::etcdserverpb::RangeRequest;
 use tokio::task::JoinSet;
+
+use super::put;
 
 /// The prefix of the clients' keys.
 const PREFIX: &str = "load/";
@@ -86,13 +88,8 @@ async fn write(client: Client, writer: usize, stopping: Arc<AtomicBool>) -> Writ
             break;
         }
         let key = format!("{PREFIX}{writer}/{number}");
-        let request = PutRequest {
-            key: key.clone().into(),
-            value: number.to_string().into(),
-            ..Default::default()
-        };
         let began = Instant::now();
-        match client.put(request).await {
+        match put(&client, key.as_str(), number.to_string()).await {
             Ok(_) => written.acknowledged.push(key),
             Err(error) => written.failures.push(error),
         }

@@ -1,13 +1,19 @@
-//! Shared helpers for tests of whole systems: processes on free ports, a browser, and waiting for conditions.
+//! The shared kit of the system tests.
 //!
-//! [`Launcher`] starts every cluster, unless the command line of a node is itself the subject of the test.
+//! - [`Launcher`] starts every cluster, unless the command line of a node is itself the subject of the test.
+//! - [`Process`] runs any other server, and [`Execute`] runs a command such as [`quorate()`] to completion.
+//! - [`put`] writes a key.
+//! - [`eventually`] waits for a condition, for at most [`DEADLINE`].
+//!
 //! No process outlives its test, and a failing test prints the logs of all processes.
 
 mod attacker;
 mod browser;
 mod cluster;
+mod command;
 mod disk_faults;
 mod files;
+mod keys;
 mod launcher;
 mod load;
 mod peers;
@@ -19,14 +25,16 @@ mod wait;
 pub(crate) use attacker::{Attacker, framed};
 pub(crate) use browser::{Browser, Listener, Outcome};
 pub(crate) use cluster::{Cluster, StateHash};
+pub(crate) use command::{Execute, Finished, QUORATE, client_command, quorate, quorate_dir};
 pub(crate) use disk_faults::{Fault, FaultyDisk, Point};
 pub(crate) use files::{make_files_open, open as open_to_all, open_to_others};
+pub(crate) use keys::{put, put_eventually, put_request};
 pub(crate) use launcher::{Launcher, single_node};
 pub(crate) use load::Load;
 pub(crate) use peers::peers;
 pub(crate) use process::{Process, runtime_threads};
 pub(crate) use system::System;
-pub(crate) use wait::eventually;
+pub(crate) use wait::{DEADLINE, eventually, eventually_within};
 
 /// Reserves consecutive ports for the servers of this test, and returns the first one.
 pub(crate) fn free_ports(count: u16) -> u16 {

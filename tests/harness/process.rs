@@ -7,10 +7,8 @@ use std::time::Duration;
 
 use kv_process::child::{Program, Restartable, Running, Signal};
 
-use super::eventually;
+use super::{QUORATE, eventually};
 
-/// Timeout for a process to become ready. It is long because the build is not optimized and the machine is busy.
-const READY_WITHIN: Duration = Duration::from_secs(90);
 /// Number of bytes at the end of a log that are printed if a test fails.
 const TAIL_BYTES: usize = 4096;
 
@@ -23,8 +21,19 @@ pub(crate) struct Process {
 
 impl Process {
     /// Starts `quorate ARGS`; its output goes to `DIR/NAME.log`.
-    pub(crate) fn start(name: &str, dir: &Path, args: Vec<String>) -> Process {
-        Process::start_program(Path::new(env!("CARGO_BIN_EXE_quorate")), name, dir, args)
+    pub(crate) fn start(
+        name: &str,
+        dir: &Path,
+        args: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Process {
+        let args = args.into_iter().map(Into::into).collect();
+        Process::start_program(Path::new(QUORATE), name, dir, args)
+    }
+
+    /// Starts a shell script with `dir` as its working directory.
+    pub(crate) fn shell(name: &str, dir: &Path, script: &str) -> Process {
+        let script = format!("cd {} && {script}", dir.display());
+        Process::start_program(Path::new("/bin/sh"), name, dir, vec!["-c".to_owned(), script])
     }
 
     /// Starts another program in the same way.
@@ -36,7 +45,7 @@ impl Process {
 
     /// `quorate ARGS`, not started yet.
     pub(crate) fn prepared(name: &str, dir: &Path, args: Vec<String>) -> Process {
-        Process::prepared_program(Path::new(env!("CARGO_BIN_EXE_quorate")), name, dir, args)
+        Process::prepared_program(Path::new(QUORATE), name, dir, args)
     }
 
     /// Changes what the next start gets.
@@ -117,7 +126,7 @@ impl Process {
             .no_proxy()
             .timeout(Duration::from_secs(2));
         let http = http.build().unwrap();
-        eventually(&format!("{} at {url}", self.name), READY_WITHIN, || {
+        eventually(&format!("{} at {url}", self.name), || {
             self.check();
             async {
                 let answer = http.get(url).send().await.map_err(|error| format!("{error:?}"))?;
@@ -126,6 +135,15 @@ impl Process {
                 }
                 Err(answer.text().await.unwrap_or_default())
             }
+        })
+        .await;
+    }
+
+    /// Waits until the output of the process contains `text`.
+    pub(crate) async fn until_logged(&self, text: &str) {
+        eventually(&format!("{text:?} in the log of {}", self.name), || async {
+            let log = self.log();
+            if log.contains(text) { Ok(()) } else { Err(log) }
         })
         .await;
     }

@@ -1,15 +1,10 @@
 //! A whole system of real processes: nodes, a balancer and two web apps.
 
 use std::path::Path;
-use std::time::Duration;
 
 use kv_client::Client;
 
-use super::{Browser, Cluster, Launcher, Process, eventually, free_ports};
-
-/// Timeout for a process to stop after SIGTERM.
-pub(crate) const STOP_WITHIN: Duration = Duration::from_secs(60);
-const CHECKED_WITHIN: Duration = Duration::from_secs(90);
+use super::{Browser, Cluster, DEADLINE, Launcher, Process, eventually, free_ports};
 
 /// A running system. Dropping it ends all processes.
 pub(crate) struct System {
@@ -106,7 +101,7 @@ impl System {
             (_, usable) if usable == nodes as u64 => Ok(()),
             (known, usable) => Err(format!("{usable} of {known} usable")),
         };
-        eventually("the balancer uses all nodes", CHECKED_WITHIN, has_all).await;
+        eventually("the balancer uses all nodes", has_all).await;
         system
     }
 
@@ -176,7 +171,7 @@ impl System {
             .chain(&mut self.cluster.nodes)
         {
             if process.check() {
-                let status = process.terminate(STOP_WITHIN).await;
+                let status = process.terminate(DEADLINE).await;
                 assert!(
                     status.success(),
                     "{} ended with {status}:\n{}",

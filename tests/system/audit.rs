@@ -7,9 +7,8 @@ use kv_core::KeyRange;
 use kv_proto::rewrite::Data;
 use serde_json::{Value, json};
 
-use crate::harness::{Launcher, eventually};
+use crate::harness::{DEADLINE, Launcher, eventually};
 
-const WITHIN: Duration = Duration::from_secs(60);
 const KEY: &str = "pay/card";
 const SECRET: &str = "private-value";
 
@@ -164,7 +163,7 @@ async fn every_value_that_leaves_a_node_is_covered_by_a_line() {
             &url,
             &request,
             if is_expected {
-                WITHIN
+                DEADLINE
             } else {
                 Duration::from_secs(1)
             },
@@ -176,7 +175,7 @@ async fn every_value_that_leaves_a_node_is_covered_by_a_line() {
             request.0
         );
         http.delete(format!("{url}/v1/kv/{end}")).send().await.unwrap();
-        let lines = eventually("the last line", WITHIN, || async {
+        let lines = eventually("the last line", || async {
             let text = fs::read_to_string(&file).map_err(|error| error.to_string())?;
             let lines: Vec<Value> = text
                 .lines()

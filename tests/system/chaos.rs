@@ -7,10 +7,12 @@ mod runbooks;
 mod scripts;
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Command;
 
 use quorate_needs::Need;
 use serde_json::Value;
+
+use crate::harness::{Execute, quorate};
 
 /// The output and the files of a run.
 struct Run {
@@ -29,22 +31,14 @@ fn folder(dir: &Path, args: &[&str]) -> PathBuf {
 /// Runs `quorate chaos ARGS`, which must write all of its files.
 fn chaos(dir: &Path, args: &[&str]) -> Run {
     let out = folder(dir, args);
-    let Output {
-        status,
-        stdout,
-        stderr,
-    } = Command::new(env!("CARGO_BIN_EXE_quorate"))
+    let output = quorate()
         .arg("chaos")
         .args(args)
         .args(["--seed", "7", "--allow-ram", "--out"])
         .arg(&out)
-        .output()
-        .unwrap();
-    let said = format!(
-        "{}{}",
-        String::from_utf8_lossy(&stdout),
-        String::from_utf8_lossy(&stderr)
-    );
+        .run();
+    let status = output.status;
+    let said = output.text();
     println!("{said}");
     let read = |name: &str| std::fs::read_to_string(out.join(name)).unwrap_or_else(|e| panic!("{name}: {e}"));
     let lines = |name: &str| -> Vec<Value> {
@@ -123,11 +117,7 @@ fn the_report_has_a_fault_and_its_diagnosis() {
 /// Checks the same run again, with an empty history.
 fn a_history_without_operations_shows_nothing(run: &Path) {
     std::fs::write(run.join("history.jsonl"), "").unwrap();
-    let again = Command::new(env!("CARGO_BIN_EXE_quorate"))
-        .args(["chaos", "--again"])
-        .arg(run)
-        .output()
-        .unwrap();
+    let again = quorate().args(["chaos", "--again"]).arg(run).run();
     let said = String::from_utf8_lossy(&again.stdout);
     assert_eq!(again.status.code(), Some(2), "{said}");
     assert!(said.contains("only 0 operations were answered"), "{said}");
@@ -145,8 +135,8 @@ fn nothing_is_lost_when_the_leader_is_cut_off() {
     if !rustix::process::geteuid().is_root() {
         probe.arg("--map-root-user");
     }
-    let probed = probe.args(["sh", "-c", "ip -V && nft list ruleset"]).output();
-    if !need.is_met(probed.is_ok_and(|output| output.status.success())) {
+    probe.args(["sh", "-c", "ip -V && nft list ruleset"]);
+    if !need.is_met(probe.succeeds()) {
         return;
     }
     passes(
@@ -159,13 +149,13 @@ fn nothing_is_lost_when_the_leader_is_cut_off() {
 #[test]
 fn a_node_whose_disk_was_full_recovers_automatically() {
     let dir = tempfile::tempdir().unwrap();
-    let loop_device = Command::new("losetup").arg("--find").output();
+    let has_loop_device = Command::new("losetup").arg("--find").succeeds();
     let is_root = rustix::process::geteuid().is_root();
     let need = Need {
         what: "root and a loop device",
         cure: "run as root, outside of containers",
     };
-    if !need.is_met(is_root && loop_device.is_ok_and(|output| output.status.success())) {
+    if !need.is_met(is_root && has_loop_device) {
         return;
     }
     passes(dir.path(), &["full-disk", "--rounds", "2"], 2);
@@ -197,11 +187,7 @@ fn a_destroyed_cluster_is_restored_to_a_prefix_of_its_history() {
     let run = folder(dir.path(), &args);
     let lines: Vec<String> = history.iter().map(|record| format!("{record}\n")).collect();
     std::fs::write(run.join("history.jsonl"), lines.concat()).unwrap();
-    let again = Command::new(env!("CARGO_BIN_EXE_quorate"))
-        .args(["chaos", "--again"])
-        .arg(run)
-        .output()
-        .unwrap();
+    let again = quorate().args(["chaos", "--again"]).arg(run).run();
     assert_eq!(
         again.status.code(),
         Some(1),

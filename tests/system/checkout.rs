@@ -7,19 +7,19 @@ use std::process::Command;
 use quorate_needs::Need;
 use tempfile::TempDir;
 
+use crate::harness::{Execute, QUORATE};
+
 /// Runs Git with the line endings of Git for Windows, and without the user's settings. Returns its output.
 fn git(dir: &Path, line: &str) -> String {
-    let output = Command::new("git")
+    Command::new("git")
         .args(["-c", "core.autocrlf=true"])
         .args(line.split(' '))
         .current_dir(dir)
         .env_clear()
         .env("PATH", std::env::var_os("PATH").unwrap())
         .env("GIT_CONFIG_NOSYSTEM", "1")
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "git {line}: {output:?}");
-    String::from_utf8(output.stdout).unwrap()
+        .run()
+        .assert_success()
 }
 
 /// A new repository with copies of these files of the project. None if the test must be skipped.
@@ -63,11 +63,8 @@ fn with_autocrlf_scripts_start_and_fixtures_keep_their_bytes() {
     assert_eq!(fs::read_to_string(clone.join(fixture)).unwrap(), bytes);
     for script in ["scripts/demo", "scripts/chaos/kill-leader"] {
         let mut command = Command::new(clone.join(script));
-        command
-            .arg("--help")
-            .env("QUORATE_BINARY", env!("CARGO_BIN_EXE_quorate"));
-        let output = command.output().unwrap();
-        assert!(output.status.success(), "{script}: {output:?}");
+        command.arg("--help").env("QUORATE_BINARY", QUORATE);
+        command.run().assert_success();
     }
 }
 

@@ -9,13 +9,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use kv_client::{AutopilotMember, Client};
-use kv_proto::etcdserverpb::{PutRequest, RangeRequest};
+use kv_proto::etcdserverpb::RangeRequest;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
-use crate::harness::{Cluster, Launcher};
+use crate::harness::{Cluster, Launcher, put_request};
 
 /// Number of changes by default.
 const CHANGES: usize = 8;
@@ -177,11 +177,8 @@ impl Load {
             tokio::spawn(async move {
                 while !stop.load(Ordering::Relaxed) {
                     let _going = gate.lock().await;
-                    let request = PutRequest {
-                        key: format!("churn/{:08}", written.load(Ordering::Relaxed)).into(),
-                        value: vec![7; 200].into(),
-                        ..Default::default()
-                    };
+                    let key = format!("churn/{:08}", written.load(Ordering::Relaxed));
+                    let request = put_request(key, vec![7_u8; 200]);
                     let began = Instant::now();
                     // A write with an unknown outcome can be repeated, because it writes the same value.
                     let writing = async { while client.put(request.clone()).await.is_err() {} };

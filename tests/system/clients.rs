@@ -5,16 +5,17 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use kv_proto::etcdserverpb::{PutRequest, RangeRequest};
+use kv_proto::etcdserverpb::RangeRequest;
 use quorate_needs::Need;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-use crate::harness::{Process, System, eventually};
+use crate::harness::{Process, System, eventually_within, put};
 
 const PAGE: &str = include_str!("../../docs/start/clients.md");
 /// The balancer of `quorate demo`, which the program uses.
 const DEMO: &str = "127.0.0.1:2379";
+/// The limit for a client to continue, also after the leader was killed.
 const PRINTED_WITHIN: Duration = Duration::from_secs(30);
 
 /// The first part of the page between these two texts.
@@ -60,7 +61,7 @@ pub(crate) fn installed(package: &str) -> Option<PathBuf> {
 }
 
 async fn prints(program: &Process, line: &str) {
-    eventually(line, PRINTED_WITHIN, || async {
+    eventually_within(line, PRINTED_WITHIN, || async {
         let log = program.log();
         log.lines()
             .any(|printed| printed == line)
@@ -91,12 +92,7 @@ async fn messages_are_chunks(address: &str, system: &System) {
         connection.read_exact(&mut chunk).await.unwrap();
         let message: serde_json::Value = serde_json::from_slice(&chunk).unwrap();
         assert_eq!(message["result"]["created"] == true, number == 0, "{address}");
-        let large = PutRequest {
-            key: "large".into(),
-            value: vec![b'v'; 200_000].into(),
-            ..PutRequest::default()
-        };
-        system.client().put(large).await.unwrap();
+        put(system.client(), "large", vec![b'v'; 200_000]).await.unwrap();
     }
 }
 
@@ -142,13 +138,8 @@ async fn clients_written_for_etcd() {
 
     let leader = system.cluster.leader().await;
     system.cluster.nodes[leader].kill();
-    let red = PutRequest {
-        key: "color".into(),
-        value: "red".into(),
-        ..PutRequest::default()
-    };
-    eventually("a write", PRINTED_WITHIN, || async {
-        let done = system.client().put(red.clone()).await;
+    eventually_within("a write", PRINTED_WITHIN, || async {
+        let done = put(system.client(), "color", "red").await;
         done.map(drop).map_err(|error| error.to_string())
     })
     .await;

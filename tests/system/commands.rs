@@ -2,28 +2,21 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
-use crate::harness::{Process, System, eventually, make_files_open, open_to_others};
-
-/// Timeout for a restored node to become ready.
-const SERVES_WITHIN: Duration = Duration::from_secs(60);
+use crate::harness::{
+    Execute, Process, QUORATE, System, eventually, make_files_open, open_to_others, quorate,
+};
 
 /// Runs `quorate ARGS` in a directory. Returns its output, or its error messages if it failed.
-fn quorate(dir: &Path, args: &[&str]) -> Result<String, String> {
-    let output = Command::new(env!("CARGO_BIN_EXE_quorate"))
+fn quorate_in(dir: &Path, args: &[&str]) -> Result<String, String> {
+    quorate()
         .args(args)
         .current_dir(dir)
         // A busy machine can exceed the default timeouts of 2 s and 5 s.
         .env("ETCDCTL_DIAL_TIMEOUT", "60s")
         .env("ETCDCTL_COMMAND_TIMEOUT", "60s")
-        .output()
-        .unwrap();
-    if output.status.success() {
-        Ok(String::from_utf8(output.stdout).unwrap())
-    } else {
-        Err(String::from_utf8_lossy(&output.stderr).into_owned())
-    }
+        .run()
+        .into_result()
 }
 
 #[test]
@@ -48,14 +41,13 @@ fn wrong_flags_end_with_2_and_leave_nothing_behind() {
             "note: --heartbeat-interval comes from the environment variable QUORATE_HEARTBEAT_INTERVAL",
         ),
     ] {
-        let output = Command::new(env!("CARGO_BIN_EXE_quorate"))
+        let output = quorate()
             .args(["node", "--data-dir"])
             .arg(&data)
             .args(args)
             .env_clear()
             .envs(variables.iter().copied())
-            .output()
-            .unwrap();
+            .run();
         let stderr = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(2), "{args:?}: {stderr}");
         assert!(stderr.contains(expected), "{args:?}: {stderr}");
@@ -78,11 +70,9 @@ fn links_stand_for_the_parts_of_the_system() {
     ] {
         let link = dir.path().join(name);
         if !link.exists() {
-            std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_quorate"), &link).unwrap();
+            std::os::unix::fs::symlink(QUORATE, &link).unwrap();
         }
-        let output = Command::new(&link).args(args).output().unwrap();
-        let printed = [output.stdout, output.stderr].concat();
-        let printed = String::from_utf8(printed).unwrap();
+        let printed = Command::new(&link).args(args).run().text();
         assert!(printed.contains(expected), "{name} {args:?}: {printed}");
     }
 }
@@ -93,25 +83,23 @@ async fn a_backup_is_started_by_the_command_that_restoring_it_prints() {
     let system = System::start(1).await;
     let kv = system.kv_address();
     let dir = tempfile::tempdir().unwrap();
-    quorate(dir.path(), &["put", "greeting", "hello", "--endpoints", &kv]).unwrap();
-    quorate(dir.path(), &["snapshot", "save", "backup.db", "--endpoints", &kv]).unwrap();
+    quorate_in(dir.path(), &["put", "greeting", "hello", "--endpoints", &kv]).unwrap();
+    quorate_in(dir.path(), &["snapshot", "save", "backup.db", "--endpoints", &kv]).unwrap();
     let data = "a directory";
-    let printed = quorate(
+    let printed = quorate_in(
         dir.path(),
         &["snapshot", "restore", "backup.db", "--data-dir", data],
     )
     .unwrap();
     let command = printed.split("\n\n").last().unwrap().trim();
-    let script = format!("cd {} && exec {command}", dir.path().display());
-    let shell = ["-c".to_owned(), script];
-    let mut node = Process::start_program(Path::new("/bin/sh"), "restored", dir.path(), shell.into());
+    let mut node = Process::shell("restored", dir.path(), &format!("exec {command}"));
 
     let flag = "--listen-client-urls ";
     let url = &command[command.find(flag).unwrap() + flag.len()..];
     let url = url.split_whitespace().next().unwrap();
-    let greeting = eventually("the restored node serves", SERVES_WITHIN, || {
+    let greeting = eventually("the restored node serves", || {
         node.check();
-        let greeting = quorate(
+        let greeting = quorate_in(
             dir.path(),
             &["get", "greeting", "--print-value-only", "--endpoints", url],
         );
@@ -142,8 +130,8 @@ async fn defragmenting_through_the_balancer_reaches_every_member() {
         lines.sort_unstable();
         lines.iter().map(|line| format!("{line}\n")).collect::<String>()
     };
-    let all = quorate(dir.path(), &["defrag", "--endpoints", &system.kv_address()]).unwrap();
+    let all = quorate_in(dir.path(), &["defrag", "--endpoints", &system.kv_address()]).unwrap();
     assert_eq!(sorted(all), finished(&members));
-    let one = quorate(dir.path(), &["defrag", "--endpoints", &members[1]]).unwrap();
+    let one = quorate_in(dir.path(), &["defrag", "--endpoints", &members[1]]).unwrap();
     assert_eq!(one, finished(&members[1..2]));
 }

@@ -6,7 +6,6 @@ mod tour;
 mod undo;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use kv_client::{Client, Config, Credentials};
 use kv_proto::etcdserverpb::{
@@ -20,10 +19,8 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::demo::{Demo, PORTS};
-use crate::harness::{eventually, free_ports};
+use crate::harness::{DEADLINE, eventually, free_ports, put, put_request};
 
-/// Timeout for something to appear on the page.
-const WITHIN: Duration = Duration::from_secs(60);
 /// Size of the pictures.
 const PICTURE: (u32, u32) = (1280, 1000);
 /// Keys in the test of a large folder, unless `QUORATE_CONSOLE_KEYS` says otherwise. With 1,000,000, the test takes minutes.
@@ -136,7 +133,7 @@ impl Console {
     fn client_with(&self, credentials: Option<Credentials>) -> Client {
         let mut config = Config::new([format!("127.0.0.1:{}", self.demo.base_port)]);
         // With a million keys, some requests have to wait for the disk.
-        config.request_timeout = WITHIN;
+        config.request_timeout = DEADLINE;
         config.credentials = credentials;
         Client::new(config).unwrap()
     }
@@ -149,7 +146,7 @@ impl Console {
     /// Waits until the page shows another leader than this one, and returns its name.
     async fn next_leader(&self, old: &str) -> String {
         let script = "return document.querySelector('.member.leader h2')?.textContent ?? ''";
-        eventually("another leader", WITHIN, || async {
+        eventually("another leader", || async {
             match self.browser.run(script).await.as_str().unwrap() {
                 leader if !leader.is_empty() && leader != old => Ok(leader.to_owned()),
                 leader => Err(format!("the page shows {leader:?}")),
@@ -174,7 +171,7 @@ impl Console {
         let script = "const times = [...document.querySelectorAll('.timeline .election time')].map((time) => Date.parse(time.dateTime));
             const elected = times.findLast((time) => time >= window.timedFrom);
             return elected ? window.shownAt - elected : null";
-        eventually("the election in the timeline", WITHIN, || async {
+        eventually("the election in the timeline", || async {
             let after = self.browser.run(script).await;
             after.as_f64().ok_or_else(|| "there is none".to_owned())
         })
@@ -183,7 +180,7 @@ impl Console {
 
     /// Waits until a script returns this.
     async fn shows(&self, script: &str, expected: Value) {
-        eventually("the page", WITHIN, || async {
+        eventually("the page", || async {
             match self.browser.run(script).await {
                 shown if shown == expected => Ok(()),
                 shown => Err(format!("it shows {shown}, not {expected}")),
@@ -314,7 +311,7 @@ async fn an_election_and_a_partition_can_be_watched() {
     browser.press("Cluster").await;
     // The balancer's page has the reason, too.
     let stats = crate::harness::Browser::new(format!("http://127.0.0.1:{}", console.demo.base_port + 2));
-    eventually("the failed check", WITHIN, || async {
+    eventually("the failed check", || async {
         let (_, page) = stats.page("/").await?;
         page.contains("[-]leader failed").then_some(()).ok_or(page)
     })
@@ -344,7 +341,7 @@ async fn the_page_leaves_a_node_that_hangs() {
         .press(&format!("Pause: {}", first.as_str().unwrap()))
         .await;
     let paused = std::time::Instant::now();
-    eventually("a report from another node", WITHIN, || async {
+    eventually("a report from another node", || async {
         match browser.run(serving).await {
             node if node == first => Err(format!("the page still shows the report of {node}")),
             _ => Ok(()),
@@ -432,7 +429,7 @@ async fn seven_nodes_are_drawn_and_charts_have_gaps() {
     // Another page, so that the console is loaded again.
     browser.go("about:blank").await;
     browser.go(&console.url("")).await;
-    eventually("a report of seven nodes", WITHIN, || async {
+    eventually("a report of seven nodes", || async {
         match browser.run("return window.members?.length").await {
             count if count == json!(7) => Ok(()),
             count => Err(format!("{count} nodes")),
@@ -456,11 +453,7 @@ async fn seven_nodes_are_drawn_and_charts_have_gaps() {
 /// Writes `count` keys below `many/`, each in a folder of its own.
 async fn write_folders(client: &Client, count: usize) {
     let operation = |number: usize| RequestOp {
-        request: Some(Op::RequestPut(PutRequest {
-            key: format!("many/{number:07}/x").into(),
-            value: "1".into(),
-            ..PutRequest::default()
-        })),
+        request: Some(Op::RequestPut(put_request(format!("many/{number:07}/x"), "1"))),
     };
     let mut writers = JoinSet::new();
     for writer in 0..WRITERS {
@@ -488,14 +481,9 @@ async fn keys_can_be_browsed_and_changed() {
     let console = Console::open(false).await;
     let browser = &console.browser;
     let client = console.client();
-    let put = |key: String, value: String| PutRequest {
-        key: key.into(),
-        value: value.into(),
-        ..PutRequest::default()
-    };
     for number in 0..50 {
         let markup = format!("<img src=x onerror=document.title='{number}'>\"'&lt;");
-        client.put(put(format!("markup/{markup}"), markup)).await.unwrap();
+        put(&client, format!("markup/{markup}"), markup).await.unwrap();
     }
     let count = std::env::var("QUORATE_CONSOLE_KEYS").map_or(KEYS, |count| count.parse().unwrap());
     write_folders(&client, count).await;
@@ -515,11 +503,7 @@ async fn keys_can_be_browsed_and_changed() {
 
     // A key with the name of its folder, and two that are not text.
     for key in [&b"dir/"[..], b"dir/a", b"\xfe", b"\xff"] {
-        let request = PutRequest {
-            key: key.into(),
-            ..PutRequest::default()
-        };
-        client.put(request).await.unwrap();
+        put(&client, key, "").await.unwrap();
     }
     browser.go(&console.url("keys/dir/")).await;
     browser.sees("(empty name)").await;
@@ -543,10 +527,7 @@ async fn keys_can_be_browsed_and_changed() {
     }
     browser.press("dir/").await;
 
-    client
-        .put(put("greeting".to_owned(), "hello".to_owned()))
-        .await
-        .unwrap();
+    put(&client, "greeting", "hello").await.unwrap();
     browser.press("all keys").await;
     browser.press("greeting").await;
     browser.press("Edit").await;
@@ -563,10 +544,7 @@ async fn keys_can_be_browsed_and_changed() {
 
     // Somebody else writes the key while it is being edited.
     browser.press("Edit").await;
-    client
-        .put(put("greeting".to_owned(), "again".to_owned()))
-        .await
-        .unwrap();
+    put(&client, "greeting", "again").await.unwrap();
     browser.press("Write").await;
     browser.sees("Another client has modified this key").await;
     browser.press("Close").await;
@@ -586,9 +564,8 @@ async fn keys_can_be_browsed_and_changed() {
         .await;
     // The page does not say when the node has begun to watch.
     let is_listed = "return /written greeting revision [0-9,]+, seen at [0-9]/.test(document.querySelector('.changes').textContent)";
-    eventually("the change", WITHIN, || async {
-        let change = put("greeting".to_owned(), "once more".to_owned());
-        client.put(change).await.unwrap();
+    eventually("the change", || async {
+        put(&client, "greeting", "once more").await.unwrap();
         if browser.run(is_listed).await == json!(true) {
             Ok(())
         } else {
@@ -602,10 +579,7 @@ async fn keys_can_be_browsed_and_changed() {
 
     // The history includes deletions and what was before them.
     for value in ["<b>red</b>", "green"] {
-        client
-            .put(put("color".to_owned(), value.to_owned()))
-            .await
-            .unwrap();
+        put(&client, "color", value).await.unwrap();
         let request = DeleteRangeRequest {
             key: "color".into(),
             ..DeleteRangeRequest::default()
@@ -614,10 +588,7 @@ async fn keys_can_be_browsed_and_changed() {
     }
     // Keys that a program has deleted take up one line.
     for number in 0..3 {
-        client
-            .put(put(format!("jobs/{number}"), String::new()))
-            .await
-            .unwrap();
+        put(&client, format!("jobs/{number}"), "").await.unwrap();
     }
     let jobs = DeleteRangeRequest {
         key: "jobs/".into(),
@@ -642,7 +613,7 @@ async fn keys_can_be_browsed_and_changed() {
     browser.sees("No earlier revisions.").await;
     let history = "return [...document.querySelectorAll('.revisions li')].map((item) => \
         [item.querySelector('h3 span').textContent, item.querySelector('.diff')?.textContent])";
-    eventually("the whole history", WITHIN, || async {
+    eventually("the whole history", || async {
         let expected = [
             ["deleted", "old: green\n"],
             ["created again", "new: green\n"],
@@ -656,12 +627,9 @@ async fn keys_can_be_browsed_and_changed() {
     })
     .await;
     // Until it is compacted, which the page says.
-    let written = client
-        .put(put("color".to_owned(), "blue".to_owned()))
-        .await
-        .unwrap();
+    let written = put(&client, "color", "blue").await.unwrap();
     let request = CompactionRequest {
-        revision: written.header.unwrap().revision,
+        revision: written,
         physical: true,
     };
     client.compact(request).await.unwrap();
@@ -702,12 +670,7 @@ async fn a_deleted_folder_and_an_old_value_can_be_restored() {
     browser.act(confirm, "click", json!({})).await;
     browser.finds("//a[.='many/']").await;
 
-    let change = PutRequest {
-        key: "many/0000299/x".into(),
-        value: "2".into(),
-        ..PutRequest::default()
-    };
-    client.put(change).await.unwrap();
+    put(&client, "many/0000299/x", "2").await.unwrap();
     browser.go(&console.url("keys/many/0000299/x")).await;
     let newest = "//ol[@class='revisions']//button[.='Restore']";
     browser.act(newest, "click", json!({})).await;
@@ -824,12 +787,8 @@ async fn only_administrators_see_who_loads_the_store() {
     let is_listed = "return [['users', 'ada'], ['addresses', '127.0.0.1'], ['prefixes', 'busy/']].every(([list, name]) => \
         document.querySelector(`[aria-label='Top ${list}']`).innerText.includes(name))";
     // The lists are about the last second.
-    eventually("the writer", WITHIN, || async {
-        let request = PutRequest {
-            key: "busy/key".into(),
-            ..PutRequest::default()
-        };
-        ada.put(request).await.unwrap();
+    eventually("the writer", || async {
+        put(&ada, "busy/key", "").await.unwrap();
         if browser.run(is_listed).await == json!(true) {
             Ok(())
         } else {
@@ -948,7 +907,7 @@ async fn buttons_and_problems_come_with_commands() {
     browser.sees("jobs (lock or election)").await;
     browser.run(RELEASED).await;
     // The second time, the page has drawn the result of the first one.
-    eventually("an empty queue", WITHIN, || async {
+    eventually("an empty queue", || async {
         match browser.run("return window.released").await {
             count if count.as_u64() >= Some(2) => Ok(()),
             count => Err(format!("loaded {count} times")),
@@ -971,7 +930,7 @@ async fn buttons_and_problems_come_with_commands() {
         ["voter", "follower", true],
         ["voter", "leader", true]
     ]);
-    eventually("the members", WITHIN, || async {
+    eventually("the members", || async {
         match browser.run(rows).await {
             shown if shown == expected => Ok(()),
             shown => Err(shown.to_string()),
@@ -995,7 +954,7 @@ async fn buttons_and_problems_come_with_commands() {
     browser.press("Allow changes").await;
     browser.press("Disarm").await;
     let problems = "return document.querySelectorAll('.problems li').length";
-    eventually("the end of the alarm", WITHIN, || async {
+    eventually("the end of the alarm", || async {
         match browser.run(problems).await {
             count if count == json!(0) => Ok(()),
             count => Err(format!("{count} problems")),

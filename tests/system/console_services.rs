@@ -1,7 +1,5 @@
 //! The console's page Services, in a real browser.
 
-use std::time::Duration;
-
 use kv_client::Client;
 use kv_proto::authpb::{Permission, permission::Type};
 use kv_proto::etcdserverpb::{
@@ -11,9 +9,8 @@ use kv_proto::etcdserverpb::{
 use quorate_browser::Browser;
 use serde_json::{Value, json};
 
-use crate::harness::{Process, eventually, single_node};
+use crate::harness::{Process, eventually, put_request, single_node};
 
-const WITHIN: Duration = Duration::from_secs(60);
 const MARKUP: &str = "<img src=x onerror=alert(1)>";
 /// Each service with its paths and instances. The time of a lease is left out, because it passes.
 const SERVICES: &str = "const texts = (parent, part) => [...parent.querySelectorAll(part)].map((it) => it.textContent.replace(/^\\d+ min/, 'N min'));
@@ -36,7 +33,7 @@ impl Page {
     async fn open() -> Page {
         let dir = tempfile::tempdir().unwrap();
         let (node, client) = single_node(dir.path()).await;
-        let address = eventually("the node's URL", WITHIN, || async {
+        let address = eventually("the node's URL", || async {
             let mut members = client.member_list(true).await.unwrap().members;
             members[0].client_ur_ls.pop().ok_or("not published".to_owned())
         })
@@ -54,12 +51,15 @@ impl Page {
     }
 
     async fn put(&self, name: &str, value: impl Into<Vec<u8>>, lease: i64) {
-        self.client.put(put(name, value, lease)).await.unwrap();
+        self.client
+            .put(announcement_request(name, value, lease))
+            .await
+            .unwrap();
     }
 
     /// Waits until a script returns this.
     async fn shows(&self, script: &str, expected: Value) {
-        eventually("the page", WITHIN, || async {
+        eventually("the page", || async {
             match self.browser.run(script).await {
                 shown if shown == expected => Ok(()),
                 shown => Err(format!("it shows {shown}, not {expected}")),
@@ -74,12 +74,10 @@ impl Page {
     }
 }
 
-fn put(name: &str, value: impl Into<Vec<u8>>, lease: i64) -> PutRequest {
+fn announcement_request(name: &str, value: impl Into<Vec<u8>>, lease: i64) -> PutRequest {
     PutRequest {
-        key: format!("services/{name}").into(),
-        value: value.into().into(),
         lease,
-        ..PutRequest::default()
+        ..put_request(format!("services/{name}"), value)
     }
 }
 
@@ -226,7 +224,7 @@ async fn a_service_is_found_beyond_the_limit_and_with_few_permissions() {
         let instance = |number| {
             let name = format!("many-{service:02}/{number}");
             let value = format!(r#"{{"address": "host-{service}-{number}:80"}}"#);
-            let request = Some(Op::RequestPut(put(&name, value, 0)));
+            let request = Some(Op::RequestPut(announcement_request(&name, value, 0)));
             RequestOp { request }
         };
         let instances = (0..100).map(instance).collect();

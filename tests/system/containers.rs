@@ -13,18 +13,16 @@ use std::collections::BTreeSet;
 use std::fs::{File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use kv_client::{Client, Config};
 use quorate_needs::Need;
 use serde_json::{Value, json};
 
-use crate::harness::{Browser, Load, Outcome, StateHash, eventually, free_ports, programs};
+use crate::harness::{Browser, Execute, Load, Outcome, QUORATE, StateHash, eventually, free_ports, programs};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
-/// Timeout for containers to become healthy, or for a name to be accepted.
-const WITHIN: Duration = Duration::from_secs(90);
 /// Pause between two inspections of the containers. Without it, Docker's processes take a whole core from the nodes.
 const INSPECT_PAUSE: Duration = Duration::from_millis(500);
 /// `--reap-after`. The default is ten minutes.
@@ -32,31 +30,17 @@ const REAP_AFTER: &str = "5s";
 /// Clients that write during the test.
 const CLIENTS: usize = 4;
 
-/// Runs a command and returns its standard output. Panics with its output if it fails.
-fn run(command: &mut Command) -> String {
-    let Output {
-        status,
-        stdout,
-        stderr,
-    } = command.output().unwrap();
-    let stdout = String::from_utf8_lossy(&stdout);
-    let stderr = String::from_utf8_lossy(&stderr);
-    assert!(
-        status.success(),
-        "{command:?} ended with {status}:\n{stdout}\n{stderr}"
-    );
-    stdout.trim().to_owned()
-}
-
 fn docker(args: &[&str]) -> String {
-    run(Command::new("docker").args(args))
+    Command::new("docker")
+        .args(args)
+        .run()
+        .assert_success()
+        .trim()
+        .to_owned()
 }
 
-fn succeeds(program: &str, args: &[&str]) -> bool {
-    Command::new(program)
-        .args(args)
-        .output()
-        .is_ok_and(|output| output.status.success())
+fn docker_succeeds(args: &[&str]) -> bool {
+    Command::new("docker").args(args).succeeds()
 }
 
 /// The two implementations of Compose.
@@ -125,7 +109,7 @@ impl Project {
             what: "Docker with Compose",
             cure: "install the Debian packages docker.io and docker-compose, and start the daemon",
         };
-        let compose = compose.preferred().filter(|_| succeeds("docker", &["version"]));
+        let compose = compose.preferred().filter(|_| docker_succeeds(&["version"]));
         if !need.is_met(compose.is_some()) {
             return None;
         }
@@ -169,7 +153,7 @@ impl Project {
     }
 
     fn compose(&self, args: &[&str]) -> String {
-        run(&mut self.command(args))
+        self.command(args).run().assert_success().trim().to_owned()
     }
 
     /// IDs of a service's containers, running or not.
@@ -186,22 +170,18 @@ impl Project {
 
     /// Waits until a service has `count` containers, all of them healthy.
     async fn healthy(&self, service: &str, count: usize) {
-        eventually(
-            &format!("{count} healthy containers of {service}"),
-            WITHIN,
-            || async {
-                let states: Vec<String> = self
-                    .containers(service)
-                    .iter()
-                    .map(|id| docker(&["inspect", "--format", "{{.State.Health.Status}}", id]))
-                    .collect();
-                if states.len() == count && states.iter().all(|state| state == "healthy") {
-                    return Ok(());
-                }
-                tokio::time::sleep(INSPECT_PAUSE).await;
-                Err(format!("{states:?}"))
-            },
-        )
+        eventually(&format!("{count} healthy containers of {service}"), || async {
+            let states: Vec<String> = self
+                .containers(service)
+                .iter()
+                .map(|id| docker(&["inspect", "--format", "{{.State.Health.Status}}", id]))
+                .collect();
+            if states.len() == count && states.iter().all(|state| state == "healthy") {
+                return Ok(());
+            }
+            tokio::time::sleep(INSPECT_PAUSE).await;
+            Err(format!("{states:?}"))
+        })
         .await;
     }
 
@@ -231,7 +211,7 @@ impl Project {
         let name = |id: &str| docker(&["inspect", "--format", "{{slice .Name 1}}", id]);
         let mut expected: Vec<String> = nodes.iter().map(|(id, _)| name(id)).collect();
         expected.sort_unstable();
-        eventually("the members are the containers", WITHIN, || async {
+        eventually("the members are the containers", || async {
             let list = client
                 .member_list(true)
                 .await
@@ -251,7 +231,7 @@ impl Project {
     /// Waits until the balancer sends requests to `count` nodes.
     async fn balancer_has(&self, count: usize) {
         let stats = format!("http://127.0.0.1:{}/stats.json", self.http_port + 2);
-        eventually(&format!("{count} nodes at the balancer"), WITHIN, || async {
+        eventually(&format!("{count} nodes at the balancer"), || async {
             let answer = reqwest::get(&stats).await.map_err(|error| error.to_string())?;
             let stats: serde_json::Value = answer.json().await.map_err(|error| error.to_string())?;
             let pools = stats["pools"].as_array().ok_or("no pools")?;
@@ -271,7 +251,7 @@ impl Project {
             "See the cluster: http://127.0.0.1:{}/console/",
             self.http_port + 1
         );
-        eventually("the addresses of the form and the console", WITHIN, || async {
+        eventually("the addresses of the form and the console", || async {
             let logs = self.compose(&["logs", "--no-color", "console"]);
             (logs.contains(&form) && logs.ends_with(&console))
                 .then_some(())
@@ -283,7 +263,7 @@ impl Project {
     async fn leader(&self) -> String {
         let nodes = self.nodes();
         let client = Client::new(Config::new(nodes.iter().map(|(_, endpoint)| endpoint.clone()))).unwrap();
-        eventually("a leader", WITHIN, || async {
+        eventually("a leader", || async {
             for (id, endpoint) in &nodes {
                 if let Ok(status) = client.status(endpoint).await
                     && status
@@ -302,7 +282,7 @@ impl Project {
     async fn hashes(&self) -> Vec<StateHash> {
         let nodes = self.nodes();
         let client = Client::new(Config::new(nodes.iter().map(|(_, endpoint)| endpoint.clone()))).unwrap();
-        eventually("all nodes at one revision", WITHIN, || async {
+        eventually("all nodes at one revision", || async {
             let mut hashes = Vec::new();
             for (id, endpoint) in &nodes {
                 let answer = client
@@ -347,7 +327,7 @@ impl Drop for Project {
             prune,
         ] {
             // Errors are only printed, because another panic would hide why the test failed.
-            if !command.output().is_ok_and(|output| output.status.success()) {
+            if !command.succeeds() {
                 eprintln!("could not clean up: {command:?}");
             }
         }
@@ -364,7 +344,7 @@ fn address(id: &str) -> String {
 fn build(image: &str, dockerfile: &str, binaries: &[&str]) {
     if std::env::var("QUORATE_CONTAINER_BUILD").is_ok_and(|how| how == "source") {
         step("base images, and the image from the sources", || {
-            run(&mut base_images());
+            base_images().run().assert_success();
             docker(&[
                 "build",
                 "-q",
@@ -395,7 +375,7 @@ fn build_around(image: &str, dockerfile: &str, binaries: &[&str]) {
     let context = tempfile::tempdir().unwrap();
     let place = |file: &str| context.path().join(file);
     for binary in binaries {
-        let built = programs::beside(Path::new(env!("CARGO_BIN_EXE_quorate")), binary);
+        let built = programs::beside(Path::new(QUORATE), binary);
         std::fs::copy(built, place(binary)).unwrap();
         // Most of the binary is debug information. If strip is not installed, the image is only larger.
         let _ = Command::new("strip")
@@ -405,15 +385,24 @@ fn build_around(image: &str, dockerfile: &str, binaries: &[&str]) {
     }
     std::fs::copy(Path::new(ROOT).join(dockerfile), place("Dockerfile")).unwrap();
     // The image of the examples also contains the library's page.
-    run(Command::new("cp")
+    Command::new("cp")
         .current_dir(ROOT)
         .args(["-r", "--parents", "examples/library/public"])
-        .arg(context.path()));
-    let base = run(base_images().arg("for").args(binaries.iter().copied().map(place)));
-    run(Command::new("docker")
+        .arg(context.path())
+        .run()
+        .assert_success();
+    let base = base_images()
+        .arg("for")
+        .args(binaries.iter().copied().map(place))
+        .run()
+        .assert_success();
+    let base = base.trim();
+    Command::new("docker")
         .args(["build", "-q", "-t", image, "--build-arg=PREBUILT=quorate"])
         .args(["BUILDER", "RUNTIME"].map(|stage| format!("--build-arg={stage}={base}")))
-        .arg(context.path()));
+        .arg(context.path())
+        .run()
+        .assert_success();
 }
 
 /// The servers run under the names that they have in the Debian package.
@@ -441,8 +430,7 @@ fn has_ca_certificates(image: &str) {
             image,
         ])
         .args(["health", "https://127.0.0.1:2379/readyz"])
-        .output()
-        .unwrap();
+        .run();
     let problem = String::from_utf8_lossy(&output.stderr).to_lowercase();
     assert!(problem.contains("refused"), "{problem}");
 }
@@ -462,8 +450,8 @@ async fn the_image_replaces_that_of_etcd(image: &str) {
         let variables = ["--env=ETCD_NAME=e1", "--env=ETCD_DATA_DIR=/tmp/etcd"];
         let container = Container(docker(&[&run[..], &variables, start].concat()));
         let etcdctl = ["exec", &container.0, "/usr/local/bin/etcdctl"];
-        let has_success = |args: &[&str]| succeeds("docker", &[&etcdctl, args].concat());
-        eventually(&format!("{start:?} is healthy"), WITHIN, || async {
+        let has_success = |args: &[&str]| docker_succeeds(&[&etcdctl, args].concat());
+        eventually(&format!("{start:?} is healthy"), || async {
             let is_healthy = has_success(&["endpoint", "health"]);
             is_healthy.then_some(()).ok_or("not healthy".to_owned())
         })
@@ -482,7 +470,7 @@ struct Container(String);
 
 impl Drop for Container {
     fn drop(&mut self) {
-        if !succeeds("docker", &["rm", "--force", &self.0]) {
+        if !docker_succeeds(&["rm", "--force", &self.0]) {
             eprintln!("could not remove the container {}", self.0);
         }
     }
@@ -500,7 +488,7 @@ fn step<T>(what: &str, action: impl FnOnce() -> T) -> T {
 async fn register_in_the_end(browser: &Browser, name: &str) {
     let started = Instant::now();
     let mut unsure = false;
-    eventually(&format!("registering {name}"), WITHIN, || {
+    eventually(&format!("registering {name}"), || {
         let was_unsure = std::mem::replace(&mut unsure, true);
         async move {
             match browser.register(name).await {
@@ -568,7 +556,7 @@ async fn containers_keep_names_through_kill_scale_and_restart() {
     project.compose(&["up", "-d", "--no-build"]);
     project.prints_its_addresses().await;
     project.healthy("kv-node", 3).await;
-    let names = eventually("the names", WITHIN, || browser.names()).await;
+    let names = eventually("the names", || browser.names()).await;
     assert_eq!(names, ["Hedy", "Barbara", "Grace", "Ada"], "newest first");
     let hashes = project.hashes().await;
     assert_eq!(hashes.len(), 3);
@@ -584,7 +572,7 @@ const EXAMPLES: &[&str] = &["quorate", "shop", "library"];
 async fn answer(project: &Project, status: u16, path: &str, token: &str, body: Option<&Value>) -> Value {
     let url = format!("http://127.0.0.1:{}{path}", project.http_port);
     let http = reqwest::Client::new();
-    eventually(&format!("{path} has status {status}"), WITHIN, || async {
+    eventually(&format!("{path} has status {status}"), || async {
         let request = match body {
             Some(body) => http.post(&url).json(body),
             None => http.get(&url),
@@ -620,7 +608,7 @@ async fn the_shop_sells_in_containers() {
     let order = json!({"user_id": login["user_id"], "products": [hat]});
     let order = answer(&shop, 201, "/orders", token, Some(&order)).await;
     let path = format!("/orders/{}", order["order_id"].as_str().unwrap());
-    eventually("the order is shipped", WITHIN, || async {
+    eventually("the order is shipped", || async {
         let order = answer(&shop, 200, &path, token, None).await;
         if order["status"] == "shipped" {
             Ok(())
@@ -631,11 +619,9 @@ async fn the_shop_sells_in_containers() {
     .await;
 
     shop.scale("storefront", 5);
-    let (http, url) = (
-        reqwest::Client::new(),
-        format!("http://127.0.0.1:{}/", shop.http_port),
-    );
-    eventually("pages come from five storefronts", WITHIN, || async {
+    let http = reqwest::Client::new();
+    let url = format!("http://127.0.0.1:{}/", shop.http_port);
+    eventually("pages come from five storefronts", || async {
         let mut hosts = BTreeSet::new();
         for _ in 0..20 {
             // The balancer keeps pages for visitors without a cookie.
@@ -700,10 +686,12 @@ fn each_compose_accepts_every_file() {
     }
     for words in current.into_iter().chain(Compose::Legacy.installed()) {
         for folder in ["", "examples/shop", "examples/library"] {
-            let services = run(Command::new(&words[0])
+            let services = Command::new(&words[0])
                 .args(&words[1..])
                 .args(["config", "--services"])
-                .current_dir(Path::new(ROOT).join(folder)));
+                .current_dir(Path::new(ROOT).join(folder))
+                .run()
+                .assert_success();
             assert!(
                 services.contains("balancer"),
                 "{words:?} in {folder:?}: {services}"
@@ -730,12 +718,14 @@ fn the_base_image_has_the_c_library_that_a_program_needs() {
         (42, "sid"),
     ] {
         std::fs::write(&program, format!("\0GLIBC_2.2.5\0GLIBC_2.{minor}\0GLIBC_2.9\0")).unwrap();
-        let base = run(base_images()
+        let base = base_images()
             .arg("for")
             .arg(&program)
             .env("PATH", &path)
-            .env_remove("DEBIAN_SUITE"));
-        assert_eq!(base, format!("debian:{suite}-slim"));
+            .env_remove("DEBIAN_SUITE")
+            .run()
+            .assert_success();
+        assert_eq!(base.trim(), format!("debian:{suite}-slim"));
     }
 }
 

@@ -5,22 +5,18 @@ mod guests;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
-use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
 use crate::harness::{
-    Browser, Load, Outcome, eventually, free_ports, make_files_open, open_to_all, open_to_others,
+    Browser, DEADLINE, Execute, Load, Outcome, QUORATE, eventually, free_ports, make_files_open, open_to_all,
+    open_to_others, quorate, quorate_dir,
 };
 
 /// Number of ports from the base port on that a demo with up to five nodes uses.
 pub(crate) const PORTS: u16 = 52;
-/// Timeout for a line of the demo's output. It is long because the build is not optimized and the machine is busy.
-const LINE_WITHIN: Duration = Duration::from_secs(60);
-/// Timeout for the demo to stop with all its processes.
-const STOP_WITHIN: Duration = Duration::from_secs(60);
 /// Clients that write while nodes are restarted, and the minimum number of writes for a meaningful result.
 const CLIENTS: usize = 4;
 const WRITES_MIN: usize = 200;
@@ -35,7 +31,7 @@ pub(crate) struct Demo {
 impl Demo {
     /// Starts a demo that keeps all its files in `dir`, including temporary ones.
     pub(crate) fn start(dir: &Path, base_port: u16, args: &[&str]) -> Demo {
-        let mut child = Command::new(env!("CARGO_BIN_EXE_quorate"))
+        let mut child = Command::new(QUORATE)
             .args(["demo", "--base-port", &base_port.to_string()])
             .args(args)
             .current_dir(dir)
@@ -58,7 +54,7 @@ impl Demo {
     /// Waits for a line that contains all `parts`.
     pub(crate) async fn line(&mut self, parts: &[&str]) -> String {
         loop {
-            let line = match tokio::time::timeout(LINE_WITHIN, self.output.next_line()).await {
+            let line = match tokio::time::timeout(DEADLINE, self.output.next_line()).await {
                 Ok(Ok(Some(line))) => line,
                 end => panic!(
                     "no line with {parts:?} ({end:?}) after:\n{}",
@@ -91,7 +87,7 @@ impl Demo {
     }
 
     pub(crate) async fn ended(&mut self) -> ExitStatus {
-        tokio::time::timeout(STOP_WITHIN, self.child.wait())
+        tokio::time::timeout(DEADLINE, self.child.wait())
             .await
             .expect("the demo ends")
             .unwrap()
@@ -133,7 +129,7 @@ fn children_of(dir: &Path, base_port: u16) -> Vec<u32> {
 }
 
 async fn all_gone(dir: &Path, base_port: u16) {
-    eventually("all processes have ended", STOP_WITHIN, || async {
+    eventually("all processes have ended", || async {
         match children_of(dir, base_port).as_slice() {
             [] => Ok(()),
             left => Err(format!("processes {left:?} are still running")),
@@ -162,7 +158,7 @@ async fn a_child_that_dies_is_named_and_restarted_and_nothing_is_left_at_the_end
     assert_ne!(process_in(&again), pid);
     demo.line(&[&name, "is ready after"]).await;
     let browser = demo.browser();
-    let names = eventually("the names", LINE_WITHIN, || browser.names()).await;
+    let names = eventually("the names", || browser.names()).await;
     assert_eq!(names, ["Ada"]);
 
     demo.signal(Signal::TERM);
@@ -188,12 +184,11 @@ async fn kept_data_is_there_at_the_second_start_even_after_the_demo_was_killed()
     demo.ended().await;
     all_gone(dir.path(), base_port).await;
 
-    let refused = Command::new(env!("CARGO_BIN_EXE_quorate"))
+    let refused = quorate()
         .args(["demo", "--nodes", "5", "--base-port", &base_port.to_string()])
         .current_dir(dir.path())
-        .output()
-        .await
-        .unwrap();
+        .run_async()
+        .await;
     let reason = String::from_utf8_lossy(&refused.stderr);
     assert!(
         !refused.status.success() && reason.contains("use --nodes 3"),
@@ -221,7 +216,7 @@ async fn nodes_that_were_added_in_the_console_are_there_at_the_second_start() {
     let origin = format!("http://127.0.0.1:{base_port}");
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
     let five_voters = || {
-        eventually("five voters", LINE_WITHIN, || async {
+        eventually("five voters", || async {
             let report = async {
                 http.get(format!("{origin}/v1/cluster"))
                     .send()
@@ -275,13 +270,11 @@ async fn the_whole_demo_with_tls() {
         .unwrap();
     let store = format!("--endpoints 127.0.0.1:{base_port}");
     let run = |script: String| {
-        let quorate = Path::new(env!("CARGO_BIN_EXE_quorate")).parent().unwrap();
-        let script = format!("PATH={}:$PATH\n{script}", quorate.display());
-        let output = std::process::Command::new("bash")
+        let script = format!("PATH={}:$PATH\n{script}", quorate_dir().display());
+        std::process::Command::new("bash")
             .args(["-ec", &script])
             .current_dir(dir.path())
-            .output();
-        output.unwrap()
+            .run()
     };
     let page = format!(
         "curl -sSf --cacert $ETCDCTL_CACERT https://localhost:{}",
@@ -317,13 +310,13 @@ async fn a_running_demo_can_be_broken() {
     let mut demo = Demo::start(dir.path(), free_ports(PORTS), &[]);
     demo.ready().await;
     let chaos = |arguments: &str| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        let mut command = quorate();
         command.arg("chaos").args(arguments.split(' '));
         command.args(["--demo", "--seed", "7"]).current_dir(dir.path());
         command
     };
     for faults in ["kill-leader --rounds 2", "pause --rounds 1"] {
-        let output = chaos(faults).output().await.unwrap();
+        let output = chaos(faults).run_async().await;
         let said = String::from_utf8_lossy(&output.stdout);
         assert!(
             output.status.success() && said.contains("\nPASSED: "),
@@ -334,7 +327,7 @@ async fn a_running_demo_can_be_broken() {
         assert_eq!(said.matches(" s after the kill\n").count(), kills, "{said}");
         assert!(!said.contains("restarted after"), "{said}");
     }
-    let refused = chaos("corrupt").output().await.unwrap();
+    let refused = chaos("corrupt").run_async().await;
     let reason = String::from_utf8_lossy(&refused.stderr);
     assert!(
         reason.starts_with("error: corrupt is not supported with --demo\n"),
@@ -353,12 +346,11 @@ async fn taken_ports_are_reported_before_anything_starts() {
     let taken: Vec<TcpListener> = [base_port + 1, base_port + 21]
         .map(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap())
         .into();
-    let output = Command::new(env!("CARGO_BIN_EXE_quorate"))
+    let output = quorate()
         .args(["demo", "--base-port", &base_port.to_string()])
         .current_dir(dir.path())
-        .output()
-        .await
-        .unwrap();
+        .run_async()
+        .await;
     drop(taken);
     let expected = format!(
         "error: port {} is in use (needed by n2 for its peers)\n\
@@ -395,11 +387,11 @@ async fn a_rolling_restart_fails_no_write_through_the_balancer() {
     let mut demo = Demo::start(dir.path(), free_ports(PORTS), &["--ephemeral"]);
     demo.ready().await;
     let load = Load::start(&format!("127.0.0.1:{}", demo.base_port), CLIENTS);
-    let restarted = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/rolling-restart"))
-        .args(["--demo", "--base-port", &demo.base_port.to_string()])
-        .output()
-        .await
-        .unwrap();
+    let restarted =
+        std::process::Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/rolling-restart"))
+            .args(["--demo", "--base-port", &demo.base_port.to_string()])
+            .run_async()
+            .await;
     let written = load.stop().await;
     assert!(restarted.status.success(), "{restarted:?}");
     let said = String::from_utf8_lossy(&restarted.stdout);

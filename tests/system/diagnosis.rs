@@ -2,30 +2,28 @@
 //! `quorate chaos --diagnosis` cover those of the network.
 
 use std::path::Path;
-use std::time::Duration;
+use std::process::Command;
 
 use quorate_browser::Browser;
 use serde_json::{Value, json};
-use tokio::process::Command;
 
-use crate::harness::{Cluster, Launcher, Load, Process, System, eventually, free_ports, single_node};
-
-const WITHIN: Duration = Duration::from_secs(90);
+use crate::harness::{
+    Cluster, Execute, Launcher, Load, Process, QUORATE, System, eventually, free_ports, quorate, single_node,
+};
 
 /// Both outputs of `quorate WORDS`, whatever its exit code.
-async fn quorate(dir: &Path, endpoint: &str, words: &str) -> String {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+async fn output_of(dir: &Path, endpoint: &str, words: &str) -> String {
+    let mut command = quorate();
     command.args(["--endpoints", endpoint]).args(words.split(' '));
-    let output = command.current_dir(dir).output().await.unwrap();
-    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    command.current_dir(dir).run_async().await.text()
 }
 
 /// Waits until `quorate status --check` exits with a code.
 async fn check_exits_with(code: i32, endpoint: &str) {
-    eventually(&format!("exit code {code}"), WITHIN, || async {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    eventually(&format!("exit code {code}"), || async {
+        let mut command = quorate();
         command.args(["--endpoints", endpoint, "status", "--check"]);
-        let output = command.output().await.unwrap();
+        let output = command.run_async().await;
         (output.status.code() == Some(code))
             .then_some(())
             .ok_or(format!("{output:?}"))
@@ -35,7 +33,7 @@ async fn check_exits_with(code: i32, endpoint: &str) {
 
 /// Waits for a text that has all of these parts, and returns it.
 async fn says(parts: &[&str], text: impl AsyncFn() -> String) -> String {
-    eventually(&format!("{parts:?}"), WITHIN, || async {
+    eventually(&format!("{parts:?}"), || async {
         let text = text().await;
         if parts.iter().all(|part| text.contains(part)) {
             Ok(text)
@@ -48,7 +46,7 @@ async fn says(parts: &[&str], text: impl AsyncFn() -> String) -> String {
 
 async fn status_says(cluster: &Cluster, at: usize, parts: &[&str]) -> String {
     let url = &cluster.members[at].client_url;
-    says(parts, async || quorate(cluster.dir(), url, "status").await).await
+    says(parts, async || output_of(cluster.dir(), url, "status").await).await
 }
 
 fn http() -> reqwest::Client {
@@ -98,10 +96,10 @@ async fn findings_come_and_go_in_status_log_and_metrics_and_a_report_has_no_data
     .await;
     let with_typo = format!("{url},127.0.0.1:{}", free_ports(1));
     says(&["connection refused [endpoint-fails]"], async || {
-        quorate(cluster.dir(), &with_typo, "status").await
+        output_of(cluster.dir(), &with_typo, "status").await
     })
     .await;
-    let put = async || quorate(cluster.dir(), &url, "put hidden/key hidden-value").await;
+    let put = async || output_of(cluster.dir(), &url, "put hidden/key hidden-value").await;
     says(&["OK"], put).await;
 
     cluster.nodes[2].kill();
@@ -112,7 +110,7 @@ async fn findings_come_and_go_in_status_log_and_metrics_and_a_report_has_no_data
     )
     .await;
     says(&["finding: ", "member-down"], async || cluster.nodes[0].log()).await;
-    let save = async || quorate(cluster.dir(), &url, "status --report report.json").await;
+    let save = async || output_of(cluster.dir(), &url, "status --report report.json").await;
     says(
         &["saved diagnostics from 2 members in report.json; none from n3"],
         save,
@@ -123,16 +121,16 @@ async fn findings_come_and_go_in_status_log_and_metrics_and_a_report_has_no_data
         report.contains("member-down") && !report.contains("hidden"),
         "{report}"
     );
-    let printed = quorate(cluster.dir(), &url, "status --report /dev/stdout").await;
+    let printed = output_of(cluster.dir(), &url, "status --report /dev/stdout").await;
     assert!(serde_json::from_str::<Value>(&printed).is_ok(), "{printed}");
     check_exits_with(1, &url).await;
-    let refused = quorate(cluster.dir(), &url, "status --check -w fields").await;
+    let refused = output_of(cluster.dir(), &url, "status --check -w fields").await;
     assert!(
         refused.contains("does not support this output format"),
         "{refused}"
     );
     let dead = &cluster.members[2].client_url;
-    let failed = quorate(
+    let failed = output_of(
         cluster.dir(),
         dead,
         "status --report report.json --command-timeout=1s",
@@ -160,9 +158,8 @@ async fn node_with_tls(dir: &Path) -> (Process, [u16; 3]) {
     let script = r#""$0" certs . && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1 -subj /CN=node \
         -addext subjectAltName=IP:127.0.0.1 -CA client-ca.pem -CAkey client-ca-key.pem -addext basicConstraints=CA:false -keyout day-key.pem -out day.pem"#;
     let mut command = Command::new("sh");
-    command.args(["-c", script, env!("CARGO_BIN_EXE_quorate")]);
-    let made = command.current_dir(dir).output().await.unwrap();
-    assert!(made.status.success(), "{made:?}");
+    command.args(["-c", script, QUORATE]);
+    command.current_dir(dir).run_async().await.assert_success();
     let first = free_ports(3);
     let [client, peer, metrics] = [first, first + 1, first + 2];
     let flags = format!(
@@ -173,7 +170,7 @@ async fn node_with_tls(dir: &Path) -> (Process, [u16; 3]) {
     let flags = flags
         .split(' ')
         .map(|flag| flag.replace("DIR", dir.to_str().unwrap()));
-    let mut node = Process::start("n1", dir, flags.collect());
+    let mut node = Process::start("n1", dir, flags);
     node.until_ok(&format!("http://127.0.0.1:{metrics}/readyz")).await;
     (node, [client, peer, metrics])
 }
@@ -184,7 +181,7 @@ async fn an_expiry_is_announced_and_the_peer_port_is_called_that() {
     let (node, [client, peer, metrics]) = node_with_tls(dir.path()).await;
     let at = async |port: u16, words: &str| {
         let words = format!("--cacert client-ca.pem {words}");
-        quorate(dir.path(), &format!("https://127.0.0.1:{port}"), &words).await
+        output_of(dir.path(), &format!("https://127.0.0.1:{port}"), &words).await
     };
     let said = ["[certificate-expires]", "n1, --cert-file: expires in 2"];
     says(&said, async || at(client, "status").await).await;
@@ -201,7 +198,7 @@ async fn all_addresses_of_a_member_that_has_not_started_are_checked() {
     let url = &cluster.members[0].client_url;
     let unused = free_ports(1);
     let add = format!("member add n2 --learner --peer-urls http://127.0.0.1:{unused},{url}");
-    let added = quorate(cluster.dir(), url, &add).await;
+    let added = output_of(cluster.dir(), url, &add).await;
     assert!(added.contains("added"), "{added}");
     status_says(
         &cluster,
@@ -227,19 +224,20 @@ async fn a_node_that_joins_at_the_client_port_says_so() {
     let node = Process::start("n2", cluster.dir(), flags);
     let cause = ["this is a port for clients"];
     says(&cause, async || node.log()).await;
-    says(&cause, async || quorate(cluster.dir(), &url, "status").await).await;
+    says(&cause, async || output_of(cluster.dir(), &url, "status").await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_permission_error_names_the_right_and_the_command_that_grants_it() {
     let dir = tempfile::tempdir().unwrap();
     let (_node, client) = single_node(dir.path()).await;
-    let url = eventually("the node's URL", WITHIN, || async {
+    let url = eventually("the node's URL", || async {
         let mut members = client.member_list(true).await.unwrap().members;
         members[0].client_ur_ls.pop().ok_or("not published".to_owned())
     })
     .await;
-    let run = async |words: &str| quorate(dir.path(), &url, &format!("--command-timeout 60s {words}")).await;
+    let run =
+        async |words: &str| output_of(dir.path(), &url, &format!("--command-timeout 60s {words}")).await;
     for words in [
         "user add root:secret",
         "user grant-role root root",
@@ -283,7 +281,7 @@ async fn inject(cluster: &Cluster, at: usize, faults: Value) {
 /// Waits until the labels of faults in the picture are these.
 async fn draws(browser: &Browser, labels: Value) {
     let script = "return [...document.querySelectorAll('svg .fault text')].map((label) => label.textContent)";
-    eventually("the picture", WITHIN, || async {
+    eventually("the picture", || async {
         match browser.run(script).await {
             drawn if drawn == labels => Ok(()),
             drawn => Err(format!("it has {drawn}, not {labels}")),
@@ -335,7 +333,7 @@ async fn the_console_of_a_balancer_shows_the_health_of_services() {
     );
     let endpoint = system.kv_address();
     says(&["OK"], async || {
-        quorate(system.cluster.dir(), &endpoint, &announcement).await
+        output_of(system.cluster.dir(), &endpoint, &announcement).await
     })
     .await;
     let browser = Browser::open(1280, true).await;

@@ -1,10 +1,9 @@
 //! The client library's typed documents, on a real node.
 
 use kv_client::{Document, DocumentError, Documents};
-use kv_proto::etcdserverpb::PutRequest;
 use serde::{Deserialize, Serialize};
 
-use crate::harness::single_node;
+use crate::harness::{put, single_node};
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Product {
@@ -72,11 +71,7 @@ async fn documents_are_listed_in_pages() {
         products.create(name, product(name, 1)).await.unwrap();
     }
     for key in ["products", "products0"] {
-        let beside = PutRequest {
-            key: key.into(),
-            ..PutRequest::default()
-        };
-        client.put(beside).await.unwrap();
+        put(&client, key, "").await.unwrap();
     }
     let first = products.list(None, 2).await.unwrap();
     assert_eq!(names(&first), ["a", "a/1"]);
@@ -87,12 +82,7 @@ async fn documents_are_listed_in_pages() {
     assert_eq!(names(&products.newest(3).await.unwrap()), ["c", "a/1", "a"]);
     assert_eq!(names(&products.below("a").newest(3).await.unwrap()), ["1"]);
 
-    let broken = PutRequest {
-        key: "products/d".into(),
-        value: "no JSON".into(),
-        ..PutRequest::default()
-    };
-    client.put(broken).await.unwrap();
+    put(&client, "products/d", "no JSON").await.unwrap();
     let error = products.get("d").await.unwrap_err().to_string();
     assert!(error.starts_with("d: expected"), "{error}");
 }

@@ -3,11 +3,9 @@
 
 use std::time::Duration;
 
-use kv_proto::etcdserverpb::PutRequest;
 use rustix::process::Signal;
-use tokio::process::Command;
 
-use crate::harness::{Cluster, Launcher, Process, eventually};
+use crate::harness::{Cluster, Execute, Launcher, Process, eventually_within, put, quorate};
 
 /// Timeout for a leader to be elected.
 const LED_WITHIN: Duration = Duration::from_secs(30);
@@ -30,12 +28,8 @@ async fn replace(cluster: &mut Cluster, strike: impl FnOnce(&mut Process)) -> (u
     let status = client.status(&cluster.members[leader].client_url).await.unwrap();
     let before = declared_dead(cluster, status.raft_term);
     strike(&mut cluster.nodes[leader]);
-    eventually("a write", LED_WITHIN, async || {
-        let put = PutRequest {
-            key: "k".into(),
-            ..Default::default()
-        };
-        client.put(put).await.map_err(|error| error.to_string())
+    eventually_within("a write", LED_WITHIN, async || {
+        put(&client, "k", "").await.map_err(|error| error.to_string())
     })
     .await;
     (leader, declared_dead(cluster, status.raft_term) > before)
@@ -60,12 +54,10 @@ async fn every_node_can_move_the_leader() {
     let status = cluster.client_of([next]).status(endpoint).await.unwrap();
     let id = format!("{:x}", status.header.unwrap().member_id);
     // The leader may not know yet that the node has caught up.
-    eventually("another leader", LED_WITHIN, async || {
-        let mut moving = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    eventually_within("another leader", LED_WITHIN, async || {
+        let mut moving = quorate();
         moving.args(["move-leader", &id, "--endpoints", endpoint]);
-        let moved = moving.output().await.map_err(|error| error.to_string())?;
-        let said = String::from_utf8_lossy(&moved.stderr).into_owned();
-        moved.status.success().then_some(()).ok_or(said)
+        moving.run_async().await.into_result()
     })
     .await;
     assert_eq!(cluster.agreed_leader().await, next);

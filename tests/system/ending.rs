@@ -10,20 +10,19 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 
-use crate::harness::{Load, Process, System, eventually, free_ports};
-
-/// Timeout for a program to start, to print or to stop.
-const WITHIN: Duration = Duration::from_secs(60);
+use crate::harness::{
+    DEADLINE, Execute, Load, Process, QUORATE, System, client_command, eventually, free_ports, quorate,
+};
 
 /// `quorate ARGS`, with its output in a pipe.
-fn quorate(args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+fn piped(args: &[&str]) -> Command {
+    let mut command = Command::new(QUORATE);
     command.args(args).stdout(Stdio::piped()).kill_on_drop(true);
     command
 }
 
 async fn ends_well(what: &str, mut child: Child) {
-    let ended = tokio::time::timeout(WITHIN, child.wait()).await;
+    let ended = tokio::time::timeout(DEADLINE, child.wait()).await;
     let status = ended.unwrap_or_else(|_| panic!("{what} keeps running")).unwrap();
     assert!(status.success(), "{what}: {status}");
 }
@@ -34,10 +33,12 @@ async fn commands_end_when_their_output_is_closed() {
     let kv = system.kv_address();
     let run = |args: &str| {
         let args: Vec<&str> = args.split(' ').chain(["--endpoints", &kv]).collect();
-        quorate(&args)
+        piped(&args)
     };
-    let granted = run("lease grant 600").output().await.unwrap();
-    let granted = String::from_utf8(granted.stdout).unwrap();
+    let granted = client_command(&kv, "lease grant 600")
+        .run_async()
+        .await
+        .assert_success();
     let lease = granted.split(' ').nth(1).unwrap();
 
     // As with `| head -1`. The locks are released as well, so the second command gets the lock long before the TTL ends.
@@ -50,7 +51,7 @@ async fn commands_end_when_their_output_is_closed() {
     ] {
         let mut child = run(args).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let first = tokio::time::timeout(WITHIN, lines.next_line()).await;
+        let first = tokio::time::timeout(DEADLINE, lines.next_line()).await;
         assert!(first.expect(args).unwrap().is_some(), "{args} prints nothing");
         drop(lines);
         ends_well(args, child).await;
@@ -77,7 +78,7 @@ async fn commands_end_when_their_output_is_closed() {
 async fn what_is_printed_once_may_have_no_reader() {
     for args in ["completion bash", "--help", "get --help", "node --help"] {
         let args: Vec<&str> = args.split(' ').collect();
-        let mut child = quorate(&args).stderr(Stdio::piped()).spawn().unwrap();
+        let mut child = piped(&args).stderr(Stdio::piped()).spawn().unwrap();
         drop(child.stdout.take());
         let output = child.wait_with_output().await.unwrap();
         assert!(
@@ -113,11 +114,10 @@ async fn servers_go_on_when_their_log_cannot_be_written() {
     for (address, command) in servers {
         let args: Vec<&str> = command.split(' ').chain(["--log-level", "debug"]).collect();
         let full_disk = File::options().write(true).open("/dev/full").unwrap();
-        let server = quorate(&args).stderr(full_disk).spawn().unwrap();
+        let server = piped(&args).stderr(full_disk).spawn().unwrap();
         let url = format!("http://{address}/readyz");
-        eventually(&command, WITHIN, || async {
-            let asked = quorate(&["health", &url]).output().await.unwrap();
-            asked.status.success().then_some(()).ok_or(format!("{asked:?}"))
+        eventually(&command, || async {
+            quorate().args(["health", &url]).run_async().await.into_result()
         })
         .await;
         running.push((command, server));
@@ -128,7 +128,7 @@ async fn servers_go_on_when_their_log_cannot_be_written() {
             Signal::TERM,
         )
         .unwrap();
-        let status = tokio::time::timeout(WITHIN, server.wait())
+        let status = tokio::time::timeout(DEADLINE, server.wait())
             .await
             .expect(&command)
             .unwrap();
@@ -170,8 +170,8 @@ async fn a_node_whose_store_takes_no_more_ends_with_an_error() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(WITHIN, writes).await.unwrap();
-    let status = node.wait_for_exit(WITHIN).await;
+    tokio::time::timeout(DEADLINE, writes).await.unwrap();
+    let status = node.wait_for_exit(DEADLINE).await;
     assert_eq!(status.code(), Some(1), "{}", node.log_tail());
     assert!(
         node.log().contains("the store no longer accepts writes"),
@@ -199,7 +199,7 @@ async fn nodes_that_stop_under_load_log_no_error() {
     let load = Load::start(&system.kv_address(), 2);
     let stop = async |node: &mut Process| {
         let logged_before = node.log().len();
-        assert!(node.terminate(WITHIN).await.success(), "{}", node.log_tail());
+        assert!(node.terminate(DEADLINE).await.success(), "{}", node.log_tail());
         let logged = &node.log()[logged_before..];
         assert!(
             logged.contains("stopped") && !logged.contains("ERROR"),

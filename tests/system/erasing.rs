@@ -1,13 +1,10 @@
 //! Deleted secrets are gone after `defrag`, and do not reach a new member. The store's own tests also search what is compressed.
 
-use std::{fs, hash::BuildHasher, path::Path, time::Duration};
+use std::{fs, hash::BuildHasher, path::Path};
 
-use kv_client::Client;
-use kv_proto::etcdserverpb::PutRequest;
 use regex::bytes::Regex;
-use tokio::process::Command;
 
-use crate::harness::{Cluster, Launcher, eventually};
+use crate::harness::{Cluster, Execute, Launcher, client_command, eventually, put};
 
 const PASSWORD: &str = "pw-[0-9a-f]{16}";
 /// zstd's magic number.
@@ -29,25 +26,11 @@ fn random_hex(words: usize) -> String {
     words.concat()
 }
 
-async fn put(client: &Client, key: &str, value: String) -> i64 {
-    let request = PutRequest {
-        key: key.to_owned().into(),
-        value: value.into(),
-        ..PutRequest::default()
-    };
-    client.put(request).await.unwrap().header.unwrap().revision
-}
-
 async fn on_first(cluster: &Cluster, line: &str) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-    command.args(line.split(' '));
-    command.args([
-        "--command-timeout=90s",
-        "--endpoints",
-        &cluster.members[0].client_url,
-    ]);
-    let output = command.output().await.unwrap();
-    assert!(output.status.success(), "{line}: {output:?}");
+    client_command(&cluster.members[0].client_url, line)
+        .run_async()
+        .await
+        .assert_success();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -62,14 +45,10 @@ async fn deleted_secrets_are_in_no_store_after_defrag() {
     let store = cluster.members[0].data_dir.join("store");
     let issuer = random_hex(300);
     for number in 0..300 {
-        put(
-            &client,
-            &format!("s/{number}"),
-            format!("pw-{} {issuer}", random_hex(1)),
-        )
-        .await;
+        let password = format!("pw-{} {issuer}", random_hex(1));
+        put(&client, format!("s/{number}"), password).await.unwrap();
     }
-    eventually("a dictionary with passwords", Duration::from_secs(60), || async {
+    eventually("a dictionary with passwords", || async {
         let is_there = contains(&store, DICTIONARY) && contains(&store, PASSWORD);
         is_there.then_some(()).ok_or_else(|| "none yet".to_owned())
     })
@@ -78,7 +57,9 @@ async fn deleted_secrets_are_in_no_store_after_defrag() {
     // These use the dictionary, and displace the secrets from the entries that a new member can get.
     let mut revision = 0;
     for number in 0..200 {
-        revision = put(&client, &format!("settings/{number}"), issuer.clone()).await;
+        revision = put(&client, format!("settings/{number}"), issuer.as_str())
+            .await
+            .unwrap();
     }
     on_first(&cluster, &format!("compact {revision}")).await;
     on_first(&cluster, "defrag").await;

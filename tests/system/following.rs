@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use kv_client::{Client, Error, Watch, WatchItem, prefix_end};
-use kv_proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
+use kv_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 
-use crate::harness::System;
+use crate::harness::{System, put_request};
 
 /// Number of writes, and those after which the leader is killed.
 const WRITES: usize = 60;
@@ -44,11 +44,7 @@ async fn follow(mut watch: Watch) -> Vec<(i64, String)> {
 
 /// Repeats a write until it is acknowledged.
 async fn write(client: &Client, value: usize) {
-    let request = PutRequest {
-        key: "follow/k".into(),
-        value: value.to_string().into(),
-        ..Default::default()
-    };
+    let request = put_request("follow/k", value.to_string());
     loop {
         match client.put(request.clone()).await {
             Ok(_) => return,

@@ -2,16 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::time::Duration;
 
-use kv_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use kv_proto::etcdserverpb::DeleteRangeRequest;
 use quorate_browser::Browser;
 use serde_json::json;
 
-use crate::harness::{Outcome, System, eventually};
+use crate::harness::{Outcome, System, eventually, put};
 
-/// Timeout for the balancer to find its backends.
-const WITHIN: Duration = Duration::from_secs(60);
 /// Size of the pictures.
 const PICTURE: (u32, u32) = (900, 784);
 const FIELD: &str = "//input[@id='name']";
@@ -23,7 +20,7 @@ async fn open() -> (System, Browser) {
     // On a busy machine, a backend would otherwise miss its health checks, and with them its turns.
     let system = System::start_with_balancer_flags(3, &["--check-timeout", "60s"]).await;
     let stats = crate::harness::Browser::new(format!("http://{}", system.stats_address()));
-    eventually("three nodes and two web apps", WITHIN, || async {
+    eventually("three nodes and two web apps", || async {
         let (_, text) = stats.page("/stats.json").await?;
         let report: serde_json::Value = serde_json::from_str(&text).unwrap();
         let pools = report["pools"].as_array().unwrap();
@@ -154,12 +151,7 @@ async fn open_pages_follow_a_deletion_and_its_reversal_and_keep_the_focus() {
             .prev_kvs
             .remove(0);
         browser.finds("//tbody[count(tr)=1][tr/td='Adam']").await;
-        let request = PutRequest {
-            key: deleted.key,
-            value: deleted.value,
-            ..Default::default()
-        };
-        system.client().put(request).await.unwrap();
+        put(system.client(), deleted.key, deleted.value).await.unwrap();
         browser.finds("//tbody[count(tr)=2][tr/td='Ada']").await;
         assert_eq!(
             browser.run("return document.activeElement.textContent").await,
@@ -198,7 +190,7 @@ async fn a_taken_name_is_extended_and_a_lost_connection_is_shown() {
     assert_eq!(system.browser().register("Ada").await, Outcome::Registered);
     browser.fill("Your name", &[("name", "Ada")]).await;
     browser.sees("Try another name").await;
-    eventually("the caret after the name", WITHIN, || async {
+    eventually("the caret after the name", || async {
         let caret = browser
             .run("return document.activeElement.selectionStart ?? null")
             .await;

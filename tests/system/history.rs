@@ -1,41 +1,25 @@
 //! Who changed it: history, times in place of revisions, the audit log and usage, as people ask for them.
 
-use std::{
-    fs,
-    path::Path,
-    process::{Command, Output},
-    time::Duration,
-};
+use std::{fs, path::Path, process::Command};
 
 use serde_json::{Value, json};
 
-use crate::harness::{Launcher, System, eventually};
-
-const WITHIN: Duration = Duration::from_secs(60);
+use crate::harness::{Execute, Finished, Launcher, QUORATE, System, client_command, eventually};
 
 /// The command line, with an endpoint and a user.
 struct Person<'a>(&'a str, &'a str);
 
 impl Person<'_> {
-    fn output(&self, line: &str) -> Output {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-        command
-            .args(line.split(' '))
-            .args(["--endpoints", self.0, "--command-timeout", "60s"]);
+    fn output(&self, line: &str) -> Finished {
+        let mut command = client_command(self.0, line);
         if !self.1.is_empty() {
             command.args(["--user", &format!("{0}:password-of-{0}", self.1)]);
         }
-        command.env("TZ", "UTC").output().unwrap()
+        command.env("TZ", "UTC").run()
     }
 
     fn run(&self, line: &str) -> String {
-        let output = self.output(line);
-        assert!(
-            output.status.success(),
-            "{line}: {}",
-            String::from_utf8_lossy(&output.stderr)
-        );
-        String::from_utf8(output.stdout).unwrap()
+        self.output(line).assert_success()
     }
 
     fn fail(&self, line: &str) -> String {
@@ -78,7 +62,7 @@ async fn one_user_deletes_a_prefix_and_another_finds_out_who_and_undoes_it() {
     let anybody = Person(&balancer, "");
     anybody.run(&format!("import {} --yes", file.display()));
     anybody.run("put app/lock held --ttl 2s");
-    eventually("the expiry", WITHIN, || async {
+    eventually("the expiry", || async {
         let author = anybody.history("app/lock")[0]["author"].clone();
         (author["kind"] == "lease")
             .then_some(())
@@ -158,7 +142,7 @@ async fn one_user_deletes_a_prefix_and_another_finds_out_who_and_undoes_it() {
 
 /// The lines of an audit log, once it has one with this key.
 async fn audited(file: &Path, key: &str) -> Vec<Value> {
-    eventually("a line of the audit log", WITHIN, || async {
+    eventually("a line of the audit log", || async {
         let text = fs::read_to_string(file).map_err(|error| error.to_string())?;
         let lines: Result<Vec<Value>, _> = text.lines().map(serde_json::from_str).collect();
         let lines = lines.map_err(|error| error.to_string())?;
@@ -232,7 +216,7 @@ async fn the_audit_log_has_changes_and_refusals_but_no_secrets() {
     );
 
     fs::rename(&file, dir.path().join("audit.log.1")).unwrap();
-    eventually("a new file", WITHIN, || async {
+    eventually("a new file", || async {
         root.run("put rotated secret");
         fs::metadata(&file).map_err(|error| error.to_string())
     })
@@ -253,7 +237,7 @@ async fn reads_are_audited_on_request_and_busy_clients_are_named() {
     Person(&url, "").run("put app/large/1 secret");
     let client = kv_client::Client::new(kv_client::Config::new([url.clone()])).unwrap();
     let http = reqwest::Client::new();
-    let usage = eventually("a busy client", WITHIN, || async {
+    let usage = eventually("a busy client", || async {
         let read = http
             .get(format!("{url}/v1/kv/app/large/1"))
             .header("x-forwarded-for", "192.0.2.7");
@@ -277,7 +261,7 @@ async fn reads_are_audited_on_request_and_busy_clients_are_named() {
         .collect();
     assert_eq!(largest, [("app/", 1, 17), ("app/large/", 1, 17)]);
     assert!(Person(&url, "").run("top --once").contains("app/large/"));
-    eventually("a line for the read", WITHIN, || async {
+    eventually("a line for the read", || async {
         let lines = audited(&file, "app/large/1").await;
         let is_read = |line: &Value| {
             line["action"] == "get" && line["address"] == "192.0.2.7" && line["through"] == "127.0.0.1"
@@ -293,9 +277,7 @@ async fn reads_are_audited_on_request_and_busy_clients_are_named() {
 
 #[tokio::test]
 async fn only_a_terminal_is_told_that_two_arguments_are_a_range() {
-    let mut cluster = Launcher::new(1).prepare();
-    cluster.nodes[0].start_again();
-    cluster.ready().await;
+    let cluster = Launcher::new(1).start().await;
     let url = cluster.urls().remove(0);
     let person = Person(&url, "");
     person.run("role add readers");
@@ -309,8 +291,8 @@ async fn only_a_terminal_is_told_that_two_arguments_are_a_range() {
         let mut script = Command::new("script");
         script
             .args(["-qec", &command, "/dev/null"])
-            .env("PROGRAM", env!("CARGO_BIN_EXE_quorate"));
-        let shown = String::from_utf8(script.output().unwrap().stdout).unwrap();
+            .env("PROGRAM", QUORATE);
+        let shown = String::from_utf8(script.run().stdout).unwrap();
         assert!(
             shown.contains(r#"all keys from "alan" up to "turing""#),
             "{shown}"

@@ -10,22 +10,13 @@ use std::os::unix::{
 };
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use clap::Args;
 use kv_node::cli::like_etcd::rewrite;
 use quorate_oracle as oracle;
 use rcgen::{KeyPair, PKCS_RSA_SHA256, RsaKeySize};
 
-use crate::harness::{Process, eventually, free_ports};
-
-/// Timeout for a node to be ready.
-const WITHIN: Duration = Duration::from_secs(60);
-
-fn shell(name: &str, dir: &Path, script: &str) -> Process {
-    let script = format!("cd {} && {script}", dir.display());
-    Process::start_program(Path::new("/bin/sh"), name, dir, vec!["-c".to_owned(), script])
-}
+use crate::harness::{DEADLINE, Execute, Process, QUORATE, eventually, free_ports, quorate};
 
 async fn status(url: &str) -> Result<u16, String> {
     let response = reqwest::get(url).await.map_err(|error| error.to_string())?;
@@ -33,7 +24,7 @@ async fn status(url: &str) -> Result<u16, String> {
 }
 
 async fn answers(url: &str, expected: u16) {
-    eventually(url, WITHIN, || async {
+    eventually(url, || async {
         match status(url).await? {
             found if found == expected => Ok(()),
             found => Err(format!("status {found}")),
@@ -60,9 +51,8 @@ fn all_flags_of_etcd_are_known() {
     }
     let help = Command::new(oracle::dir().join("etcd"))
         .arg("--help")
-        .output()
-        .unwrap();
-    let help = String::from_utf8([help.stdout, help.stderr].concat()).unwrap();
+        .run()
+        .text();
     let flags = help
         .lines()
         .filter_map(|line| line.trim_start().strip_prefix("--"));
@@ -105,12 +95,12 @@ fn all_flags_of_etcd_are_known() {
 async fn a_unit_with_variables_and_a_notification() {
     let dir = tempfile::tempdir().unwrap();
     let etcd = dir.path().join("etcd");
-    symlink(env!("CARGO_BIN_EXE_quorate"), &etcd).unwrap();
-    let version = Command::new(&etcd).arg("--version").output().unwrap();
+    symlink(QUORATE, &etcd).unwrap();
+    let version = Command::new(&etcd).arg("--version").run();
     assert!(version.stdout.starts_with(b"etcd Version: 3.7."), "{version:?}");
 
     let manager = UnixDatagram::bind(dir.path().join("notify")).unwrap();
-    manager.set_read_timeout(Some(WITHIN)).unwrap();
+    manager.set_read_timeout(Some(DEADLINE)).unwrap();
     let port = free_ports(2);
     let client = format!("http://127.0.0.1:{port}");
     let peer = format!("http://127.0.0.1:{}", port + 1);
@@ -119,7 +109,7 @@ async fn a_unit_with_variables_and_a_notification() {
          ETCD_LISTEN_PEER_URLS={peer} ETCD_INITIAL_ADVERTISE_PEER_URLS={peer} ETCD_INITIAL_CLUSTER=debian={peer} \
          ETCD_ENABLE_V2=false ETCD_STRICT_RECONFIG_CHECK=true NOTIFY_SOCKET=$PWD/notify WATCHDOG_USEC=200000; exec ./etcd"
     );
-    let mut node = shell("node", dir.path(), &script);
+    let mut node = Process::shell("node", dir.path(), &script);
     let notifications = tokio::task::spawn_blocking(move || {
         let mut buffer = [0; 100];
         [(); 3].map(|()| {
@@ -133,7 +123,7 @@ async fn a_unit_with_variables_and_a_notification() {
     );
     answers(&format!("{client}/readyz"), 200).await;
     assert!(dir.path().join("data/wal").exists());
-    assert!(node.terminate(WITHIN).await.success());
+    assert!(node.terminate(DEADLINE).await.success());
 }
 
 /// Container runtimes pass the socket on under an abstract name.
@@ -146,43 +136,40 @@ async fn a_notification_reaches_an_abstract_socket() {
     let port = free_ports(2);
     let name = format!("quorate-test-{port}");
     let manager = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
-    manager.set_read_timeout(Some(WITHIN)).unwrap();
+    manager.set_read_timeout(Some(DEADLINE)).unwrap();
     let script = format!(
-        "NOTIFY_SOCKET=@{name} exec {} node --data-dir data --listen-client-urls http://127.0.0.1:{port} \
+        "NOTIFY_SOCKET=@{name} exec {QUORATE} node --data-dir data --listen-client-urls http://127.0.0.1:{port} \
          --listen-peer-urls http://127.0.0.1:{}",
-        env!("CARGO_BIN_EXE_quorate"),
         port + 1
     );
-    let mut node = shell("node", dir.path(), &script);
+    let mut node = Process::shell("node", dir.path(), &script);
     let mut buffer = [0; 100];
     let length = manager.recv(&mut buffer).unwrap();
     assert_eq!(&buffer[..length], b"READY=1\n");
-    assert!(node.terminate(WITHIN).await.success());
+    assert!(node.terminate(DEADLINE).await.success());
 }
 
 /// The command and the probes of the static pod that kubeadm creates.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_static_pod_of_kubeadm() {
     let dir = tempfile::tempdir().unwrap();
-    let certs = Command::new(env!("CARGO_BIN_EXE_quorate"))
+    quorate()
         .args(["certs", "pki"])
         .current_dir(dir.path())
-        .output()
-        .unwrap();
-    assert!(certs.status.success(), "{certs:?}");
+        .run()
+        .assert_success();
     let port = free_ports(3);
     let [client, peer, metrics] = [port, port + 1, port + 2].map(|port| format!("127.0.0.1:{port}"));
     let script = format!(
-        "exec {} node --advertise-client-urls=https://{client} --cert-file=pki/server.pem --client-cert-auth=true \
+        "exec {QUORATE} node --advertise-client-urls=https://{client} --cert-file=pki/server.pem --client-cert-auth=true \
          --data-dir=data --feature-gates=InitialCorruptCheck=true --initial-advertise-peer-urls=https://{peer} \
          --initial-cluster=master=https://{peer} --key-file=pki/server-key.pem --listen-client-urls=https://{client} \
          --listen-metrics-urls=http://{metrics} --listen-peer-urls=https://{peer} --name=master \
          --peer-cert-file=pki/peer.pem --peer-client-cert-auth=true --peer-key-file=pki/peer-key.pem \
          --peer-trusted-ca-file=pki/peer-ca.pem --snapshot-count=10000 --trusted-ca-file=pki/client-ca.pem \
          --watch-progress-notify-interval=5s",
-        env!("CARGO_BIN_EXE_quorate")
     );
-    let mut node = shell("node", dir.path(), &script);
+    let mut node = Process::shell("node", dir.path(), &script);
     for probe in [
         "readyz",
         "livez",
@@ -199,14 +186,14 @@ async fn the_static_pod_of_kubeadm() {
             "{path}"
         );
     }
-    assert!(node.terminate(WITHIN).await.success());
+    assert!(node.terminate(DEADLINE).await.success());
 }
 
 /// The variables that Bitnami's chart and its container set for three members. Some are not etcd's.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_variables_of_bitnamis_chart() {
     let dir = tempfile::tempdir().unwrap();
-    symlink(env!("CARGO_BIN_EXE_quorate"), dir.path().join("etcd")).unwrap();
+    symlink(QUORATE, dir.path().join("etcd")).unwrap();
     let key = KeyPair::generate_rsa_for(&PKCS_RSA_SHA256, RsaKeySize::_2048).unwrap();
     std::fs::write(dir.path().join("jwt-token.pem"), key.serialize_pem()).unwrap();
     let port = free_ports(6);
@@ -226,7 +213,7 @@ async fn the_variables_of_bitnamis_chart() {
              ETCD_AUTO_TLS=false ETCD_PEER_AUTO_TLS=false ETCD_CLIENT_CERT_AUTH=false ETCD_CERT_FILE= ETCD_KEY_FILE= \
              ETCD_TRUSTED_CA_FILE= ETCD_CONF_FILE=etcd.yaml; exec ./etcd"
         );
-        shell(&format!("etcd-{at}"), dir.path(), &script)
+        Process::shell(&format!("etcd-{at}"), dir.path(), &script)
     });
     for at in 0..3 {
         answers(&format!("{}/readyz", url(at)), 200).await;
@@ -237,24 +224,24 @@ async fn the_variables_of_bitnamis_chart() {
         "{log}"
     );
     // Its container then creates the user root, whose tokens are signed with the key.
-    let client = format!("{} --endpoints", env!("CARGO_BIN_EXE_quorate"));
+    let client = format!("{QUORATE} --endpoints");
     let first = url(0);
     let second = url(1);
     let script = format!(
         "{client} {first} user add root:secret && {client} {first} user grant-role root root && {client} {first} auth enable && \
          {client} {second} --user root:secret put greeting hello"
     );
-    let mut login = shell("login", dir.path(), &script);
-    assert!(login.wait_for_exit(WITHIN).await.success(), "{}", login.log());
+    let mut login = Process::shell("login", dir.path(), &script);
+    assert!(login.wait_for_exit(DEADLINE).await.success(), "{}", login.log());
     for member in &mut members {
-        assert!(member.terminate(WITHIN).await.success());
+        assert!(member.terminate(DEADLINE).await.success());
     }
 }
 
 fn readiness(socket: &Path) -> Result<(), String> {
     let answer = || {
         let mut stream = UnixStream::connect(socket)?;
-        stream.set_read_timeout(Some(WITHIN))?;
+        stream.set_read_timeout(Some(DEADLINE))?;
         stream.write_all(b"GET /readyz HTTP/1.0\r\n\r\n")?;
         let mut answer = String::new();
         stream.read_to_string(&mut answer)?;
@@ -269,38 +256,36 @@ fn readiness(socket: &Path) -> Result<(), String> {
 /// Two members create their own certificates, and serve clients on a Unix socket, too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn own_certificates_and_a_unix_socket() {
-    let quorate = env!("CARGO_BIN_EXE_quorate");
     let dir = tempfile::tempdir().unwrap();
     let port = free_ports(4);
     let url = |offset| format!("https://127.0.0.1:{}", port + offset);
     let cluster = format!("a={},b={}", url(2), url(3));
     let start = |name: &str, client: String, peer: String| {
         let script = format!(
-            "umask 007; exec {quorate} node --name {name} --initial-cluster {cluster} --peer-auto-tls --auto-tls --data-dir {name} \
+            "umask 007; exec {QUORATE} node --name {name} --initial-cluster {cluster} --peer-auto-tls --auto-tls --data-dir {name} \
              --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} --advertise-client-urls {client} \
              --listen-client-urls {client},unix://{name}.sock"
         );
-        shell(name, dir.path(), &script)
+        Process::shell(name, dir.path(), &script)
     };
     let mut a = start("a", url(0), url(2));
     let _b = start("b", url(1), url(3));
     let socket = dir.path().join("a.sock");
     let is_ready = || async { readiness(&socket) };
-    eventually("a.sock", WITHIN, is_ready).await;
+    eventually("a.sock", is_ready).await;
     let mode = socket.metadata().unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o770, "as the umask says");
-    let put = Command::new(quorate)
+    quorate()
         .args(["put", "greeting", "hello", "--endpoints", &url(0)])
         .args(["--cacert", "a/fixtures/client/cert.pem"])
         .current_dir(dir.path())
-        .output()
-        .unwrap();
-    assert!(put.status.success(), "{put:?}");
+        .run()
+        .assert_success();
 
     a.kill();
     assert!(socket.exists());
     a.start_again();
-    eventually("a.sock after a crash", WITHIN, is_ready).await;
-    assert!(a.terminate(WITHIN).await.success());
+    eventually("a.sock after a crash", is_ready).await;
+    assert!(a.terminate(DEADLINE).await.success());
     assert!(!socket.exists());
 }

@@ -14,7 +14,7 @@ use kv_proto::etcdserverpb::{
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
-use crate::harness::{Attacker, Process, System, eventually, framed, free_ports};
+use crate::harness::{Attacker, Process, QUORATE, System, eventually, framed, free_ports, put_request};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -27,12 +27,8 @@ const ANOTHER_HOST: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 /// Large enough to fill the buffers of a stream.
 const LARGE: usize = 1 << 20;
 
-fn put(key: &str, bytes: usize) -> PutRequest {
-    PutRequest {
-        key: key.to_owned().into(),
-        value: vec![b'x'; bytes].into(),
-        ..Default::default()
-    }
+fn put_of_size(key: &str, bytes: usize) -> PutRequest {
+    put_request(key, vec![b'x'; bytes])
 }
 
 /// The message without its last byte.
@@ -80,7 +76,7 @@ async fn is_served(client: &Client, what: &str) {
     for number in 0..5 {
         let key = format!("ordinary/{number}");
         client
-            .put(put(&key, 10))
+            .put(put_of_size(&key, 10))
             .await
             .unwrap_or_else(|error| panic!("{what}: {error}"));
         let found = client.range(RangeRequest {
@@ -99,7 +95,7 @@ async fn a_client_of_the_balancer_stops_no_other() {
     let ordinary = patient_client(format!("http://{address}"));
     for number in 0..8 {
         ordinary
-            .put(put(&format!("large/{number}"), LARGE))
+            .put(put_of_size(&format!("large/{number}"), LARGE))
             .await
             .unwrap();
     }
@@ -116,7 +112,11 @@ async fn a_client_of_the_balancer_stops_no_other() {
     is_served(&ordinary, "with unread responses").await;
 
     for _ in 0..200 {
-        held.push(careless.call(PUT, half(&framed(&put("half", LARGE))), &[]).await);
+        held.push(
+            careless
+                .call(PUT, half(&framed(&put_of_size("half", LARGE))), &[])
+                .await,
+        );
     }
     is_served(&ordinary, "with incomplete puts").await;
 
@@ -185,7 +185,7 @@ async fn what_clients_leave_unfinished_costs_a_node_little() {
     let client = system.client();
     for number in 0..VALUES {
         client
-            .put(put(&format!("large/{number}"), LARGE / 8))
+            .put(put_of_size(&format!("large/{number}"), LARGE / 8))
             .await
             .unwrap();
     }
@@ -220,7 +220,11 @@ async fn what_clients_leave_unfinished_costs_a_node_little() {
     let mut careless = Attacker::connect(&address).await;
     let mut puts = Vec::new();
     for _ in 0..200 {
-        puts.push(careless.call(PUT, half(&framed(&put("half", LARGE))), &[]).await);
+        puts.push(
+            careless
+                .call(PUT, half(&framed(&put_of_size("half", LARGE))), &[])
+                .await,
+        );
     }
     is_served(client, "with 200 incomplete puts").await;
     println!("200 incomplete puts: {} MB", system.cluster.nodes[0].memory_mb());
@@ -241,7 +245,7 @@ async fn silent_connections_leave_files_for_log_and_store() {
     let args = [
         "-c",
         "ulimit -n 1024 && exec \"$0\" \"$@\"",
-        env!("CARGO_BIN_EXE_quorate"),
+        QUORATE,
         "node",
         "--data-dir",
         &dir.path().join("data").display().to_string(),
@@ -253,9 +257,9 @@ async fn silent_connections_leave_files_for_log_and_store() {
     .map(ToOwned::to_owned);
     let mut node = Process::start_program(Path::new("/bin/sh"), "node", dir.path(), args.to_vec());
     let client = patient_client(url(clients));
-    eventually("a node", Duration::from_secs(60), || async {
+    eventually("a node", || async {
         client
-            .put(put("first", 10))
+            .put(put_of_size("first", 10))
             .await
             .map_err(|error| error.to_string())
     })
@@ -271,7 +275,7 @@ async fn silent_connections_leave_files_for_log_and_store() {
     let began = Instant::now();
     // Enough data for several segments of the log and several files of the store.
     for _ in 0..100 {
-        client.put(put("large", LARGE)).await.unwrap();
+        client.put(put_of_size("large", LARGE)).await.unwrap();
     }
     let fresh = patient_client(url(clients));
     is_served(&fresh, "with 2,400 silent connections").await;

@@ -1,25 +1,22 @@
 //! Pages that stay open while web apps start and stop.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use kv_client::prefix_end;
 use kv_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 
-use crate::harness::{Browser, Listener, Outcome, System, eventually};
-
-/// Only ends a test that hangs.
-const WITHIN: Duration = Duration::from_secs(60);
+use crate::harness::{Browser, DEADLINE, Listener, Outcome, System, eventually};
 
 /// Registers a name, with retries, and waits until every listener has received it. The next event must contain only
 /// this name.
 async fn register_and_hear(browser: &Browser, listeners: &mut [Listener], name: &str) {
     let registering = async { while let Outcome::TryAgain(_) = browser.register(name).await {} };
-    tokio::time::timeout(WITHIN, registering)
+    tokio::time::timeout(DEADLINE, registering)
         .await
         .unwrap_or_else(|_| panic!("{name} was not registered"));
     let registered = Instant::now();
     for listener in listeners {
-        let heard = tokio::time::timeout(WITHIN, listener.next()).await;
+        let heard = tokio::time::timeout(DEADLINE, listener.next()).await;
         assert_eq!(heard.unwrap_or_else(|_| panic!("{name} was not shown")), [name]);
     }
     println!("{name} shown {:?} after its registration", registered.elapsed());
@@ -27,7 +24,7 @@ async fn register_and_hear(browser: &Browser, listeners: &mut [Listener], name: 
 
 /// Waits until the balancer knows exactly `count` web apps, and all of them are usable.
 async fn web_apps(system: &System, count: usize) {
-    eventually(&format!("{count} web apps"), WITHIN, || async {
+    eventually(&format!("{count} web apps"), || async {
         match system.web_apps().await? {
             (known, usable) if known == count && usable == count as u64 => Ok(()),
             (known, usable) => Err(format!("{usable} of {known} usable")),
@@ -82,7 +79,7 @@ async fn web_apps_come_back_after_everything_was_deleted() {
         min_create_revision: deleted_at + 1,
         ..Default::default()
     };
-    eventually("both announced again", WITHIN, || async {
+    eventually("both announced again", || async {
         let found = client.range(announced.clone()).await.map_err(|e| e.to_string())?;
         match found.count {
             2 => Ok(()),
@@ -92,5 +89,5 @@ async fn web_apps_come_back_after_everything_was_deleted() {
     .await;
     web_apps(&system, 2).await;
     let registering = async { while let Outcome::TryAgain(_) = system.browser().register("Ada").await {} };
-    tokio::time::timeout(WITHIN, registering).await.unwrap();
+    tokio::time::timeout(DEADLINE, registering).await.unwrap();
 }

@@ -1,19 +1,16 @@
 //! Moves a running etcd, with a client that writes throughout.
 
-use std::process::{Command, Output};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use kv_client::{Client, Config, Credentials, Error};
-use kv_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
+use kv_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest};
 use quorate_oracle as oracle;
 
 use crate::etcdctl::{fill, target::Target};
-use crate::harness::{Process, eventually};
+use crate::harness::{DEADLINE, Execute, Process, eventually, put, quorate};
 
-/// Timeout for each phase.
-const WITHIN: Duration = Duration::from_secs(60);
 /// etcd's errors once it rejects writes.
 const STOPPED: [&str; 2] = [
     "etcdserver: mvcc: database space exceeded",
@@ -35,24 +32,18 @@ fn client(target: &Target, user: &str) -> Client {
 /// Writes to etcd until it rejects that, and then to the new cluster. Returns the revision of each acknowledged write by
 /// its number, and how many of them went to etcd.
 async fn write(etcd: Client, new: Client, is_over: &AtomicBool) -> (Vec<i64>, usize) {
-    let put = |number: usize| PutRequest {
-        key: "written".into(),
-        value: number.to_string().into(),
-        ..PutRequest::default()
-    };
     let mut revisions = Vec::new();
-    let revision = |header: Option<kv_proto::etcdserverpb::ResponseHeader>| header.unwrap().revision;
     loop {
-        match etcd.put(put(revisions.len())).await {
-            Ok(answer) => revisions.push(revision(answer.header)),
+        match put(&etcd, "written", revisions.len().to_string()).await {
+            Ok(revision) => revisions.push(revision),
             Err(Error::Rejected { message, .. }) if STOPPED.contains(&&*message) => break,
             Err(error) => panic!("{error}"),
         }
     }
     let moved = revisions.len();
     while !is_over.load(Ordering::SeqCst) || revisions.len() < moved + WRITES_AFTER {
-        match new.put(put(revisions.len())).await {
-            Ok(answer) => revisions.push(revision(answer.header)),
+        match put(&new, "written", revisions.len().to_string()).await {
+            Ok(revision) => revisions.push(revision),
             Err(Error::Rejected { message, .. }) if message.contains("is a standby") => {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
@@ -75,16 +66,6 @@ fn migrate(etcd: &Target, new: &Target) -> Vec<String> {
     args.map(str::to_owned).into()
 }
 
-async fn run(args: Vec<String>) -> Output {
-    let run = || {
-        Command::new(env!("CARGO_BIN_EXE_quorate"))
-            .args(args)
-            .output()
-            .unwrap()
-    };
-    tokio::task::spawn_blocking(run).await.unwrap()
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_etcd_is_replaced_without_losing_a_write() {
     if !oracle::is_here() {
@@ -100,7 +81,7 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
         let dir = tempfile::tempdir().unwrap();
         // The first attempt is interrupted while it follows etcd.
         let mut first = Process::start("migrate", dir.path(), migrate(&etcd, &new));
-        eventually("following", WITHIN, || async {
+        eventually("following", || async {
             let standby = new_client.standby().await.map_err(|error| error.to_string())?;
             let is_following = standby.source.is_some() && standby.revision > standby.backup_revision;
             is_following.then_some(()).ok_or(format!("{standby:?}"))
@@ -110,26 +91,17 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
         let refused = client(&new, "root:secret").range(all(0)).await.unwrap_err();
         assert!(refused.to_string().contains("is a standby"), "{refused}");
 
-        let with = |flag: &str| {
-            let mut args = migrate(&etcd, &new);
-            args.push(flag.to_owned());
-            run(args)
-        };
-        let abandoned = with("--abandon").await;
-        assert!(abandoned.status.success(), "{abandoned:?}");
+        let with = async |flag: &str| quorate().args(migrate(&etcd, &new)).arg(flag).run_async().await;
+        with("--abandon").await.assert_success();
         // The second one follows etcd until a third one has moved the clients.
         let mut second = Process::start("second", dir.path(), migrate(&etcd, &new));
-        eventually("following again", WITHIN, || async {
-            let log = second.log();
-            log.contains("Following etcd").then_some(()).ok_or(log)
-        })
-        .await;
+        second.until_logged("Following etcd").await;
         let compaction = CompactionRequest {
             revision: filled,
             physical: false,
         };
         old_client.compact(compaction).await.unwrap();
-        eventually("the copy is compacted as well", WITHIN, || async {
+        eventually("the copy is compacted as well", || async {
             let before = RangeRequest {
                 serializable: true,
                 ..all(filled - 1)
@@ -144,7 +116,7 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
         is_over.store(true, Ordering::SeqCst);
         assert!(moved.status.success(), "{moved:?}");
         println!("{}", String::from_utf8_lossy(&moved.stdout));
-        let ended = second.wait_for_exit(WITHIN).await;
+        let ended = second.wait_for_exit(DEADLINE).await;
         assert!(ended.success(), "{}", second.log());
     };
     let ((revisions, moved), ()) =
@@ -182,18 +154,10 @@ async fn a_key_that_was_deleted_during_an_interruption_does_not_come_back() {
     let (etcd, new) = tokio::join!(Target::etcd(1), Target::nodes(1));
     let old_client = client(&etcd, "root:secret");
     let new_client = client(&new, "root:secret");
-    let put = |key: &'static str| PutRequest {
-        key: key.into(),
-        ..PutRequest::default()
-    };
-    old_client.put(put("deleted")).await.unwrap();
+    put(&old_client, "deleted", "").await.unwrap();
     let dir = tempfile::tempdir().unwrap();
     let mut first = Process::start("migrate", dir.path(), migrate(&etcd, &new));
-    eventually("following", WITHIN, || async {
-        let log = first.log();
-        log.contains("Following etcd").then_some(()).ok_or(log)
-    })
-    .await;
+    first.until_logged("Following etcd").await;
     first.kill();
 
     let deletion = DeleteRangeRequest {
@@ -212,8 +176,12 @@ async fn a_key_that_was_deleted_during_an_interruption_does_not_come_back() {
         physical: false,
     };
     old_client.compact(compaction).await.unwrap();
-    old_client.put(put("later")).await.unwrap();
-    let moved = run([migrate(&etcd, &new), vec!["--cutover".to_owned()]].concat()).await;
+    put(&old_client, "later", "").await.unwrap();
+    let moved = quorate()
+        .args(migrate(&etcd, &new))
+        .arg("--cutover")
+        .run_async()
+        .await;
     if moved.status.success() {
         let keys = new_client.range(all(0)).await.unwrap().kvs;
         assert_eq!(keys.len(), 1, "{keys:?}");

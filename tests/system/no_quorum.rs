@@ -4,12 +4,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use kv_client::{Client, Config, Error, Rewrite};
-use kv_proto::etcdserverpb::PutRequest;
-use tokio::process::Command;
 
-use crate::harness::{System, eventually};
-
-const WITHIN: Duration = Duration::from_secs(60);
+use crate::harness::{DEADLINE, Execute, System, eventually, put, quorate};
 
 /// One command for each way in which a request reaches the log, and two reads.
 const COMMANDS: [&str; 14] = [
@@ -37,20 +33,12 @@ fn client(endpoint: &str, request_timeout: Duration) -> Client {
     Client::new(config).unwrap()
 }
 
-async fn put(client: &Client, key: &'static str) -> Result<(), Error> {
-    let request = PutRequest {
-        key: key.into(),
-        ..PutRequest::default()
-    };
-    client.put(request).await.map(drop)
-}
-
 async fn exits_with_5(words: &str, endpoint: &str) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    let mut command = quorate();
     // All commands start at once, so connecting can take longer than the default allows.
     command.args(["--dial-timeout=60s", "--endpoints", endpoint]);
     command.args(words.split(' '));
-    let output = command.output().await.unwrap();
+    let output = command.run_async().await;
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(5), "{words} at {endpoint}: {said}");
     assert!(said.contains("nothing was executed"), "{words}: {said}");
@@ -64,7 +52,9 @@ async fn exits_with_5(words: &str, endpoint: &str) {
 async fn refuses_until_the_quorum_is_back(after_leader: usize) {
     let mut system = System::start(3).await;
     // On a busy machine, a new cluster can be without a leader for longer than the default timeout.
-    put(&client(&system.kv_address(), WITHIN), "kept").await.unwrap();
+    put(&client(&system.kv_address(), DEADLINE), "kept", "")
+        .await
+        .unwrap();
     let survivor = (system.cluster.leader().await + after_leader) % 3;
     let others = [(survivor + 1) % 3, (survivor + 2) % 3];
     for other in others {
@@ -74,8 +64,8 @@ async fn refuses_until_the_quorum_is_back(after_leader: usize) {
 
     // Its timeout is shorter than the time for which a node waits for an election.
     let impatient = client(url, Duration::from_secs(2));
-    eventually("the node refuses at once", WITHIN, || async {
-        match put(&impatient, "unknown").await {
+    eventually("the node refuses at once", || async {
+        match put(&impatient, "unknown", "").await {
             Err(Error::NoQuorum { .. }) => Ok(()),
             other => Err(format!("{other:?}")),
         }
@@ -94,8 +84,8 @@ async fn refuses_until_the_quorum_is_back(after_leader: usize) {
         );
     }
 
-    let patient = client(url, WITHIN);
-    let (waited, ()) = tokio::join!(put(&patient, "waited"), async {
+    let patient = client(url, DEADLINE);
+    let (waited, ()) = tokio::join!(put(&patient, "waited", ""), async {
         system.cluster.nodes[others[0]].start_again()
     });
     waited.unwrap();

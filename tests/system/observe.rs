@@ -4,15 +4,13 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use quorate_needs::Need;
 use regex::{Captures, Regex};
 use serde_json::Value;
 
-use crate::harness::{Load, Process, System, eventually, free_ports};
+use crate::harness::{Execute, Load, Process, System, eventually, free_ports};
 
-const WITHIN: Duration = Duration::from_secs(60);
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/observe");
 /// Replaces the time ranges of all expressions.
 const RANGE: &str = "5s";
@@ -102,7 +100,7 @@ impl Prometheus {
 
     /// Waits until an expression has a value that is a number.
     async fn has_data(&self, expression: &str) {
-        eventually(expression, WITHIN, || async {
+        eventually(expression, || async {
             let data = self.get("query", ("query", expression)).await?;
             let mut series = data["result"].as_array().into_iter().flatten();
             if series.any(|series| series["value"][1].as_str().is_some_and(|value| value != "NaN")) {
@@ -144,7 +142,7 @@ impl Prometheus {
     async fn alerts_settle(&self, expected: &[String]) {
         let expected: BTreeSet<String> = expected.iter().cloned().collect();
         let evaluations = RefCell::new(BTreeSet::new());
-        eventually(&format!("the alerts {expected:?}"), WITHIN, || async {
+        eventually(&format!("the alerts {expected:?}"), || async {
             let (at, alerts) = self.alerts().await?;
             let mut evaluations = evaluations.borrow_mut();
             let is_wrong = if expected.is_empty() {
@@ -229,16 +227,11 @@ async fn each_failure_raises_its_alerts_and_every_panel_has_data() {
     if !is_installed() {
         return;
     }
-    let checked = Command::new("promtool")
+    Command::new("promtool")
         .args(["check", "rules", "rules.yml"])
         .current_dir(FOLDER)
-        .output()
-        .unwrap();
-    assert!(
-        checked.status.success(),
-        "{}",
-        String::from_utf8_lossy(&checked.stderr)
-    );
+        .run()
+        .assert_success();
 
     let mut system = System::start(3).await;
     let prometheus = Prometheus::start(&system);
@@ -380,8 +373,9 @@ fn test_rules(tests: &str) {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("rules.yml"), file("rules.yml")).unwrap();
     std::fs::write(dir.path().join("tests.yml"), tests).unwrap();
-    let mut promtool = Command::new("promtool");
-    let tested = promtool.args(["test", "rules", "tests.yml"]).current_dir(&dir);
-    let tested = tested.output().unwrap();
-    assert!(tested.status.success(), "{tested:?}");
+    Command::new("promtool")
+        .args(["test", "rules", "tests.yml"])
+        .current_dir(&dir)
+        .run()
+        .assert_success();
 }

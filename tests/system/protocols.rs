@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use kv_proto::etcdserverpb::PutRequest;
 use serde_json::json;
 
-use crate::harness::{Browser, Launcher, Process, eventually, free_ports, peers};
+use crate::harness::{Browser, Launcher, Process, eventually_within, free_ports, peers, put_request};
 
+/// Longer than the harness's deadline, because it also limits the whole run of `clients.py`.
 const WITHIN: Duration = Duration::from_secs(180);
 const PROGRAMS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/protocols");
 
@@ -27,7 +27,7 @@ async fn services_are_reached_in_their_protocols() {
         std::array::from_fn(|place| format!("127.0.0.1:{}", usize::from(first) + place));
     let quorate = |name: &str, flags: String| {
         let args = [name].into_iter().chain(flags.split_whitespace());
-        Process::start(name, dir, args.map(str::to_owned).collect())
+        Process::start(name, dir, args)
     };
     let asgi = format!("{PROGRAMS}/app.py:app");
     let rpc = format!("{PROGRAMS}/rpc_server.py");
@@ -59,16 +59,17 @@ async fn services_are_reached_in_their_protocols() {
     ] {
         let address = format!("http://{address}");
         let value = json!({"address": address, "path": path, "protocol": protocol, "timeout": timeout});
-        let put = PutRequest {
-            key: format!("services/{instance}").into(),
-            value: value.to_string().into(),
-            ..PutRequest::default()
+        let request = put_request(format!("services/{instance}"), value.to_string());
+        let announce = || async {
+            client
+                .put(request.clone())
+                .await
+                .map_err(|error| error.to_string())
         };
-        let announce = || async { client.put(put.clone()).await.map_err(|error| error.to_string()) };
-        eventually(instance, WITHIN, announce).await;
+        eventually_within(instance, WITHIN, announce).await;
     }
     let page = Browser::new(format!("http://{stats}"));
-    eventually("the balancer", WITHIN, || page.page("/livez")).await;
+    eventually_within("the balancer", WITHIN, || page.page("/livez")).await;
 
     let mut clients = python(
         &bin,

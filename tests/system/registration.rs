@@ -5,14 +5,11 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 
-use crate::harness::{Browser, Outcome, StateHash, System, eventually};
-
-/// Only ends a test that hangs. `scripts/bench-failover` measures how long a failover takes.
-const WITHIN: Duration = Duration::from_secs(90);
+use crate::harness::{Browser, DEADLINE, Outcome, StateHash, System, eventually};
 
 /// The names on the pages, newest first. A read can fail during an election.
 async fn names_of(browser: &Browser) -> Vec<String> {
-    eventually("the list of names", WITHIN, || browser.names()).await
+    eventually("the list of names", || browser.names()).await
 }
 
 /// Registers a name like a user who tries again until it works. An attempt with an unknown outcome may have stored the
@@ -28,7 +25,7 @@ async fn register_in_the_end(browser: &Browser, name: &str) {
             Outcome::TryAgain(problem) => {
                 unsure = true;
                 assert!(
-                    started.elapsed() < WITHIN,
+                    started.elapsed() < DEADLINE,
                     "{name:?} still cannot be registered: {problem}"
                 );
             }
@@ -117,7 +114,7 @@ async fn visit(http: &reqwest::Client, site: &str, name: &str) -> u16 {
             status => return status,
         }
         let page = answer.text().await.unwrap();
-        assert!(started.elapsed() < WITHIN, "{name}: {page}");
+        assert!(started.elapsed() < DEADLINE, "{name}: {page}");
         let (_, form) = page.split_once("method=\"post\" action=\"").expect(&page);
         action = form.split_once('"').unwrap().0.replace("&#38;", "&");
     }
@@ -128,7 +125,7 @@ async fn kill_leaders(system: &mut System, names: &Cell<usize>) {
     const KILLS_MAX: usize = 8;
     let progress = async || {
         let goal = names.get() + 20;
-        eventually("further names", WITHIN, || async {
+        eventually("further names", || async {
             (names.get() >= goal)
                 .then_some(())
                 .ok_or(format!("{names:?} of {goal}"))

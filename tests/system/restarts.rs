@@ -1,16 +1,9 @@
 //! What a data directory knows wins over the flags of later starts, and over their defaults.
 
-use std::path::Path;
-use std::process::Command;
-use std::time::Duration;
-
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{Process, eventually, free_ports};
-
-/// Timeout for a node to serve.
-const WITHIN: Duration = Duration::from_secs(60);
+use crate::harness::{DEADLINE, Execute, Process, QUORATE, eventually, free_ports, quorate};
 
 /// Machines with a common working directory.
 struct Hosts {
@@ -37,35 +30,26 @@ impl Hosts {
     /// Starts a node with the URLs to listen on, and these flags.
     fn start(&self, i: u16, flags: &str) -> Process {
         let script = format!(
-            "cd {} && exec {} node --listen-client-urls {} --listen-peer-urls {} {flags}",
-            self.dir.path().display(),
-            env!("CARGO_BIN_EXE_quorate"),
+            "exec {QUORATE} node --listen-client-urls {} --listen-peer-urls {} {flags}",
             self.client(i),
             self.peer(i),
         );
-        let arguments = vec!["-c".to_owned(), script];
-        Process::start_program(Path::new("/bin/sh"), &format!("n{i}"), self.dir.path(), arguments)
+        Process::shell(&format!("n{i}"), self.dir.path(), &script)
     }
 
     /// Runs a command of the client. Returns what it prints, or its error.
     fn run(&self, line: &str) -> Result<String, String> {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-        let output = command
+        quorate()
             .args(line.split_whitespace())
             .current_dir(&self.dir)
-            .output()
-            .unwrap();
-        if output.status.success() {
-            Ok(String::from_utf8(output.stdout).unwrap())
-        } else {
-            Err(String::from_utf8(output.stderr).unwrap())
-        }
+            .run()
+            .into_result()
     }
 
     /// Runs a command against a node, once that serves.
     async fn ask(&self, i: u16, line: &str) -> String {
         let ready = format!("{}/readyz", self.client(i));
-        eventually(&ready, WITHIN, || async {
+        eventually(&ready, || async {
             let response = reqwest::get(&ready)
                 .await
                 .and_then(reqwest::Response::error_for_status);
@@ -78,7 +62,7 @@ impl Hosts {
 
     /// Waits until a node lists these members, each as its name, peer URLs and client URLs.
     async fn until_listed(&self, i: u16, expected: &[Value]) {
-        eventually("the members are listed", WITHIN, || async {
+        eventually("the members are listed", || async {
             let list: Value = serde_json::from_str(&self.ask(i, "member list -w json").await).unwrap();
             let members = list["members"].as_array().unwrap().iter();
             let mut listed: Vec<Value> = members
@@ -105,13 +89,13 @@ async fn a_member_keeps_what_its_flags_no_longer_say() {
     );
     let mut node = hosts.start(0, &flags);
     hosts.until_listed(0, &[json!(["first", [peer], [client]])]).await;
-    assert!(node.terminate(WITHIN).await.success());
+    assert!(node.terminate(DEADLINE).await.success());
 
     // One flag at a time, which shows that the node has announced itself.
     let client = hosts.client(0);
     let mut node = hosts.start(0, &format!("--data-dir data --advertise-client-urls {client}"));
     hosts.until_listed(0, &[json!(["first", [peer], [client]])]).await;
-    assert!(node.terminate(WITHIN).await.success());
+    assert!(node.terminate(DEADLINE).await.success());
 
     let _node = hosts.start(0, "--data-dir data --name second");
     hosts
@@ -127,7 +111,7 @@ async fn a_member_without_a_name_finds_its_data() {
     let hosts = Hosts::new(1);
     let mut node = hosts.start(0, &format!("--initial-cluster default={}", hosts.peer(0)));
     hosts.ask(0, "put greeting hello").await;
-    assert!(node.terminate(WITHIN).await.success());
+    assert!(node.terminate(DEADLINE).await.success());
     let _node = hosts.start(0, "");
     assert_eq!(hosts.ask(0, "get greeting --print-value-only").await, "hello\n");
     let member = json!(["default", [hosts.peer(0)], [hosts.client(0)]]);
@@ -183,7 +167,7 @@ async fn restored_members_form_one_cluster_whatever_their_flags_say() {
     let _without_flags = hosts.start(0, "--data-dir m0.quorate");
     let mut with_stale_flags = hosts.start(1, &stale);
     hosts.ask(0, "put from m0").await;
-    assert!(old.terminate(WITHIN).await.success());
+    assert!(old.terminate(DEADLINE).await.success());
     let existing = format!(
         "--name m2 --initial-cluster {} --initial-cluster-state existing",
         hosts.list(3)
@@ -196,7 +180,7 @@ async fn restored_members_form_one_cluster_whatever_their_flags_say() {
     }
 
     // The flags are as stale at the next start. The new client URL shows that the node has announced itself.
-    assert!(with_stale_flags.terminate(WITHIN).await.success());
+    assert!(with_stale_flags.terminate(DEADLINE).await.success());
     let client = by_name(&hosts.client(1));
     let _again = hosts.start(1, &format!("{stale} --advertise-client-urls {client}"));
     let mut members = hosts.members(3);
@@ -208,7 +192,7 @@ async fn restored_members_form_one_cluster_whatever_their_flags_say() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_restored_member_grows() {
     let hosts = Hosts::new(2);
-    assert!(hosts.old_cluster(0).await.terminate(WITHIN).await.success());
+    assert!(hosts.old_cluster(0).await.terminate(DEADLINE).await.success());
     hosts.restore(0, 1);
     let flags = |i| {
         format!(
@@ -229,9 +213,9 @@ async fn a_single_restored_member_grows() {
 impl Hosts {
     /// What `status` reports through a node, or null. Its exit code depends on the findings.
     fn status(&self, i: u16) -> Value {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        let mut command = quorate();
         command.args(["status", "-w", "json", "--endpoints", &self.client(i)]);
-        serde_json::from_slice(&command.output().unwrap().stdout).unwrap_or_default()
+        serde_json::from_slice(&command.run().stdout).unwrap_or_default()
     }
 }
 
@@ -259,7 +243,7 @@ async fn killed_replicas_on_a_shared_volume_keep_their_members() {
         replica.until_ok(&format!("{}/livez", hosts.client(i))).await;
         replicas.push(replica);
     }
-    eventually("five voters", WITHIN, || async {
+    eventually("five voters", || async {
         let report = hosts.status(0);
         (report["voters"] == 5).then_some(()).ok_or(report.to_string())
     })
@@ -278,7 +262,7 @@ async fn killed_replicas_on_a_shared_volume_keep_their_members() {
     for i in 0..3 {
         hosts.ask(i, "put greeting hello").await;
     }
-    let report = eventually("a finding about the other two", WITHIN, || async {
+    let report = eventually("a finding about the other two", || async {
         let report = hosts.status(0);
         let codes = sorted(&report["problems"], "code");
         let is_found = codes.contains(&"member-down") || codes.contains(&"member-lost-data");

@@ -2,13 +2,8 @@
 //! the web app, and the nodes' log messages about users. Also tests `--host-whitelist`.
 
 use std::path::Path;
-use std::process::Command;
-use std::time::Duration;
 
-use crate::harness::{Browser, Launcher, Outcome, Process, eventually, free_ports};
-
-/// Timeout for each step. It is long because the build is not optimized and the machine is busy.
-const WITHIN: Duration = Duration::from_secs(60);
+use crate::harness::{Browser, Execute, Launcher, Outcome, Process, eventually, free_ports, quorate};
 
 /// The ports of two balancers and a web app, from this one on.
 struct Ports(u16);
@@ -17,10 +12,6 @@ impl Ports {
     fn at(&self, place: u16) -> String {
         format!("127.0.0.1:{}", self.0 + place)
     }
-}
-
-fn start(name: &str, dir: &Path, words: &[&str]) -> Process {
-    Process::start(name, dir, words.iter().map(|word| (*word).to_owned()).collect())
 }
 
 /// A balancer that initially knows only one node.
@@ -41,7 +32,7 @@ fn balancer(name: &str, seed: &str, ports: &Ports, first: u16, dir: &Path, user:
         "--listen-stats",
         &stats,
     ];
-    start(name, dir, &[&words, user].concat())
+    Process::start(name, dir, words.iter().chain(user).copied())
 }
 
 /// The number of usable nodes and web apps of a balancer.
@@ -56,7 +47,7 @@ async fn usable(stats: &str) -> Result<(u64, u64), String> {
 }
 
 async fn uses(process: &mut Process, stats: &str, expected: (u64, u64)) {
-    eventually(&format!("{} uses {expected:?}", process.name), WITHIN, || {
+    eventually(&format!("{} uses {expected:?}", process.name), || {
         process.check();
         async {
             match usable(stats).await? {
@@ -68,34 +59,14 @@ async fn uses(process: &mut Process, stats: &str, expected: (u64, u64)) {
     .await;
 }
 
-async fn logs(process: &Process, text: &str) {
-    eventually(
-        &format!("{text:?} in the log of {}", process.name),
-        WITHIN,
-        || async {
-            process
-                .log()
-                .contains(text)
-                .then_some(())
-                .ok_or_else(|| process.log_tail())
-        },
-    )
-    .await;
-}
-
 /// Runs `quorate ARGS` on a node as `root`. The user is ignored until authentication is enabled.
-fn quorate(node: &str, words: &str) -> Result<String, String> {
-    let output = Command::new(env!("CARGO_BIN_EXE_quorate"))
+fn as_root(node: &str, words: &str) -> Result<String, String> {
+    quorate()
         .args(words.split(' '))
         .env("ETCDCTL_ENDPOINTS", node)
         .env("ETCDCTL_USER", "root:of-root")
-        .output()
-        .unwrap();
-    if output.status.success() {
-        Ok(String::from_utf8(output.stdout).unwrap())
-    } else {
-        Err(String::from_utf8_lossy(&output.stderr).into_owned())
-    }
+        .run()
+        .into_result()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -105,10 +76,7 @@ async fn with_authentication_on_each_program_has_its_user() {
     cluster.start_all();
     let node = cluster.members[0].address();
     let ports = Ports(free_ports(7));
-    eventually("the cluster serves", WITHIN, || async {
-        quorate(node, "put a 1")
-    })
-    .await;
+    eventually("the cluster serves", || async { as_root(node, "put a 1") }).await;
     for words in [
         "user add root:of-root",
         "user grant-role root root",
@@ -120,7 +88,7 @@ async fn with_authentication_on_each_program_has_its_user() {
         "user grant-role web web",
         "auth enable",
     ] {
-        quorate(node, words).unwrap_or_else(|error| panic!("{words}: {error}"));
+        as_root(node, words).unwrap_or_else(|error| panic!("{words}: {error}"));
     }
 
     let by_address = Browser::new(format!("http://{node}"));
@@ -133,7 +101,9 @@ async fn with_authentication_on_each_program_has_its_user() {
     // Without a user, a balancer serves only the nodes given by `--seed`, and logs a warning.
     let mut anonymous = balancer("anonymous", node, &ports, 0, cluster.dir(), &[]);
     uses(&mut anonymous, &ports.at(2), (1, 0)).await;
-    logs(&anonymous, "specify --user, which needs no role").await;
+    anonymous
+        .until_logged("specify --user, which needs no role")
+        .await;
 
     // A user without permissions is enough to discover the other members. Discovering web apps requires read
     // permission.
@@ -156,24 +126,24 @@ async fn with_authentication_on_each_program_has_its_user() {
         "--advertise",
         &advertised,
     ];
-    let _web = start(
+    let _web = Process::start(
         "web",
         cluster.dir(),
-        &[&words[..], &["--user", "web:of-web"]].concat(),
+        [&words[..], &["--user", "web:of-web"]].concat(),
     );
     for words in [
         "role add balancer",
         "role grant-permission balancer read services/webapp/ --prefix",
         "user grant-role balancer balancer",
     ] {
-        quorate(node, words).unwrap_or_else(|error| panic!("{words}: {error}"));
+        as_root(node, words).unwrap_or_else(|error| panic!("{words}: {error}"));
     }
     uses(&mut known, &ports.at(5), (3, 1)).await;
     let browser = Browser::new(format!("http://{}", ports.at(4)));
     assert_eq!(browser.register("Ada").await, Outcome::Registered);
 
     // The node logs changes with their author and address, but no passwords.
-    let refused = quorate(node, "get a --user eve:guessed").unwrap_err();
+    let refused = as_root(node, "get a --user eve:guessed").unwrap_err();
     assert!(refused.contains("authentication failed"), "{refused}");
     let log = cluster.nodes[0].log();
     for line in [

@@ -9,14 +9,13 @@ use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::Full;
 use kv_client::Client;
-use kv_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use kv_proto::etcdserverpb::DeleteRangeRequest;
 use kv_serve::{Clients, Port, Security, Timing};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::harness::{Browser, Cluster, Launcher, Process, eventually, free_ports};
+use crate::harness::{Browser, Cluster, Launcher, Process, eventually, free_ports, put_eventually};
 
-pub(super) const WITHIN: Duration = Duration::from_secs(60);
 /// The limit of each path.
 const IN_FLIGHT_MAX: usize = 8;
 
@@ -56,9 +55,7 @@ impl Shop {
         let node = cluster.addresses();
         let first = free_ports(3);
         let [kv, http, stats] = [0, 1, 2].map(|place| format!("127.0.0.1:{}", first + place));
-        let start = |name: &str, command: String| {
-            Process::start(name, dir, command.split(' ').map(str::to_owned).collect())
-        };
+        let start = |name: &str, command: String| Process::start(name, dir, command.split(' '));
         let listen = format!("--listen-client {kv} --listen-http {http} --listen-stats {stats}");
         Shop {
             balancer: start(
@@ -78,20 +75,12 @@ impl Shop {
 
     /// Announces an instance. Retries until the store is ready.
     pub(super) async fn announce(&self, key: &str, value: String) {
-        eventually(key, WITHIN, || async {
-            let put = PutRequest {
-                key: key.to_owned().into(),
-                value: value.clone().into(),
-                ..PutRequest::default()
-            };
-            self.client.put(put).await.map_err(|error| error.to_string())
-        })
-        .await;
+        put_eventually(&self.client, key, &value).await;
     }
 
     /// Waits until a path has this status, and `part` in its response.
     pub(super) async fn answers(&self, path: &str, status: u16, part: &str) {
-        eventually(path, WITHIN, || async {
+        eventually(path, || async {
             match self.public.page(path).await? {
                 (found, text) if found == status && text.contains(part) => Ok(()),
                 other => Err(format!("{other:?}")),

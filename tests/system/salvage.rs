@@ -6,16 +6,15 @@ use std::{
     collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
-    process::{Command, Output},
-    time::{Duration, SystemTime},
+    process::Command,
+    time::SystemTime,
 };
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{Process, free_ports};
+use crate::harness::{DEADLINE, Execute, Finished, Process, free_ports, quorate};
 
-const WITHIN: Duration = Duration::from_secs(120);
 const LOGIN: &str = "--user root:secret";
 const ENABLE_AUTH: [&str; 4] = [
     "user add root:secret",
@@ -57,19 +56,17 @@ impl Rig {
         node
     }
 
-    fn output(&self, words: &str) -> Output {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    fn output(&self, words: &str) -> Finished {
+        let mut command = quorate();
         command.args(words.split(' ')).current_dir(&self.dir).env_clear();
         command.env("ETCDCTL_ENDPOINTS", &self.client);
         command.envs(["DIAL", "COMMAND"].map(|kind| (format!("ETCDCTL_{kind}_TIMEOUT"), "60s")));
-        command.output().unwrap()
+        command.run()
     }
 
     #[track_caller]
     fn run(&self, words: &str) -> String {
-        let output = self.output(words);
-        assert!(output.status.success(), "{words}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
+        self.output(words).assert_success()
     }
 
     #[track_caller]
@@ -196,7 +193,7 @@ async fn a_log_with_all_entries_suffices_wherever_it_is() {
         .start("data", &format!("--wal-dir {}", rig.path("disk").display()))
         .await;
     rig.run("put a 1");
-    node.terminate(WITHIN).await;
+    node.terminate(DEADLINE).await;
     rig.salvage("data", 0);
     rig.rename("disk", "moved");
     assert_eq!(rig.salvage("data", 3)["doubtful"], json!(["YQ=="]));
@@ -211,7 +208,7 @@ async fn the_log_of_another_member_is_refused() {
     for dir in ["other", "data"] {
         let mut node = rig.start(dir, &format!("--initial-cluster-token {dir}")).await;
         rig.run(&format!("put {dir} 1"));
-        node.terminate(WITHIN).await;
+        node.terminate(DEADLINE).await;
     }
     rig.refuses(
         "salvage data --wal-dir other/wal --to new.db",

@@ -8,7 +8,7 @@ use quorate_browser::Browser;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use super::routes::{Shop, WITHIN, serve};
+use super::routes::{Shop, serve};
 use crate::harness::{Process, eventually, free_ports, peers};
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/services");
@@ -26,7 +26,7 @@ impl Shop {
 
     /// Waits until the only instance of a service has this state, and its last check begins with this text.
     async fn checks(&self, service: &str, state: &str, text: &str) {
-        eventually(service, WITHIN, || async {
+        eventually(service, || async {
             let pools = self.pools().await?;
             let pool = pools
                 .iter()
@@ -115,7 +115,7 @@ async fn the_paths_of_a_service_share_the_checks_of_an_instance() {
     let paths: Vec<String> = (0..100).map(|at| format!("/p{at}")).collect();
     shop.put("many/1", json!({"address": address, "path": paths}))
         .await;
-    eventually("three checks on every path", WITHIN, || async {
+    eventually("three checks on every path", || async {
         let pools = shop.pools().await?;
         let is_checked =
             |pool: &&Value| pool["service"] == "many" && pool["backends"][0]["checks"].as_u64() >= Some(3);
@@ -172,7 +172,7 @@ async fn every_rejection_is_listed_and_logged_once() {
         }
     }
     let listed = async |count: u64| {
-        eventually("the rejections", WITHIN, || async {
+        eventually("the rejections", || async {
             let rejected = shop.pools().await?[1]["rejected_announcements"].clone();
             (rejected["count"] == count)
                 .then(|| rejected.clone())

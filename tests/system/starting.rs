@@ -1,14 +1,10 @@
 //! Clients that list all members do not notice one that cannot serve them yet.
 
-use std::time::Duration;
+use std::process::Command;
 
-use kv_proto::etcdserverpb::PutRequest;
 use quorate_oracle as oracle;
-use tokio::process::Command;
 
-use crate::harness::{Cluster, Launcher, eventually, free_ports};
-
-const WITHIN: Duration = Duration::from_secs(60);
+use crate::harness::{Cluster, Execute, Launcher, eventually, free_ports, put};
 
 /// Three members. The first one never catches up, because the leader cannot reach it.
 async fn with_a_starting_member() -> Cluster {
@@ -52,16 +48,12 @@ async fn no_call_of_a_client_that_never_repeats_one_fails() {
     };
     let cluster = with_a_starting_member().await;
     let code = format!("import sys; sys.path.insert(0, {library:?})\n{NEVER_REPEATS}");
-    let output = Command::new("python3")
+    Command::new("python3")
         .args(["-c", &code])
         .args(cluster.urls())
-        .output();
-    let output = output.await.unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+        .run_async()
+        .await
+        .assert_success();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -72,12 +64,12 @@ async fn clients_use_the_other_members_while_one_is_starting() {
     let cluster = with_a_starting_member().await;
     let endpoints = cluster.urls();
     let etcdctl = async |endpoints: &[String], words: &str| {
-        let output = Command::new(oracle::dir().join("etcdctl"))
+        Command::new(oracle::dir().join("etcdctl"))
             .args(["--endpoints", &endpoints.join(","), "--command-timeout=60s"])
             .args(words.split(' '))
-            .output();
-        let output = output.await.unwrap();
-        assert!(output.status.success(), "{words}: {output:?}");
+            .run_async()
+            .await
+            .assert_success();
     };
     for words in ["put a 1", "get a", "lease grant 60", "lock door sleep 1"] {
         etcdctl(&endpoints, words).await;
@@ -87,12 +79,8 @@ async fn clients_use_the_other_members_while_one_is_starting() {
     etcdctl(&endpoints[..1], "endpoint hashkv").await;
 
     let client = cluster.client();
-    let put = PutRequest {
-        key: "a".into(),
-        ..PutRequest::default()
-    };
     for _ in &endpoints {
-        client.put(put.clone()).await.unwrap();
+        put(&client, "a", "").await.unwrap();
     }
 }
 
@@ -124,6 +112,6 @@ async fn all_addresses_include_ipv6_unless_told_otherwise_and_the_log_has_etcds_
                 .then_some(())
                 .ok_or(node.log())
         };
-        eventually("etcd's line", WITHIN, logs_it).await;
+        eventually("etcd's line", logs_it).await;
     }
 }

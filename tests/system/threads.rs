@@ -3,16 +3,14 @@
 //! tokio's threads for blocking work have the same name as its workers, and a server starts a few of them. So the tests ask for
 //! far more workers than that.
 
-use std::process::{Command, Output};
-use std::time::Duration;
-
 use crate::demo::PORTS;
-use crate::harness::{Cluster, Launcher, Process, eventually, free_ports, runtime_threads};
+use crate::harness::{
+    Cluster, DEADLINE, Execute, Finished, Launcher, Process, eventually, free_ports, quorate, runtime_threads,
+};
 
 const VARIABLE: &str = "TOKIO_WORKER_THREADS";
 const COMPLAINT: &str = "TOKIO_WORKER_THREADS must be a whole number from 1 to 1024";
 const MANY: usize = 50;
-const WITHIN: Duration = Duration::from_secs(90);
 
 fn environment(value: &str) -> Vec<(String, String)> {
     vec![(VARIABLE.to_owned(), value.to_owned())]
@@ -38,7 +36,7 @@ async fn servers(value: &str) -> (Cluster, Process) {
 
 /// Polls, because a thread sets its own name after it has started.
 async fn has_many_workers(pid: u32) {
-    eventually("the worker threads", WITHIN, || async {
+    eventually("the worker threads", || async {
         let count = runtime_threads(pid);
         let is_expected = (MANY..2 * MANY).contains(&count);
         is_expected.then_some(()).ok_or(format!("{pid} has {count}"))
@@ -47,9 +45,8 @@ async fn has_many_workers(pid: u32) {
 }
 
 /// Runs a command of the client that needs no server.
-fn client(value: &str) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-    command.arg("version").env(VARIABLE, value).output().unwrap()
+fn client(value: &str) -> Finished {
+    quorate().arg("version").env(VARIABLE, value).run()
 }
 
 #[tokio::test]
@@ -73,11 +70,7 @@ async fn nodes_and_balancers_warn_of_an_invalid_value_and_start() {
         let (cluster, balancer) = servers(value).await;
         let warning = format!("{COMPLAINT}, but is \"{value}\": using the default");
         for server in [&cluster.nodes[0], &balancer] {
-            eventually("the warning", WITHIN, || async {
-                let log = server.log();
-                log.contains(&warning).then_some(()).ok_or(log)
-            })
-            .await;
+            server.until_logged(&warning).await;
         }
     }
 }
@@ -108,7 +101,7 @@ async fn the_demo_passes_the_variable_to_its_servers() {
     let temporary = ("TMPDIR".to_owned(), dir.path().display().to_string());
     demo.program().environment = [environment(&MANY.to_string()), vec![temporary]].concat();
     demo.start_again();
-    let pid = eventually("the node's process ID", WITHIN, || async {
+    let pid = eventually("the node's process ID", || async {
         let log = demo.log();
         let (_, after) = log.split_once("(process ").ok_or_else(|| log.clone())?;
         let (digits, _) = after.split_once([',', ')']).ok_or_else(|| log.clone())?;
@@ -116,5 +109,5 @@ async fn the_demo_passes_the_variable_to_its_servers() {
     })
     .await;
     has_many_workers(pid).await;
-    assert!(demo.terminate(WITHIN).await.success());
+    assert!(demo.terminate(DEADLINE).await.success());
 }

@@ -2,41 +2,31 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use quorate_oracle as oracle;
 
-use crate::harness::{Cluster, Launcher, Process, eventually, free_ports};
-
-/// Timeout for a program to become ready. It is long because the build is not optimized and the machine is busy.
-const SERVES_WITHIN: Duration = Duration::from_secs(60);
+use crate::harness::{Cluster, Execute, Launcher, Process, eventually, free_ports, quorate_dir};
 
 /// Runs a shell script in a directory, with `quorate` and etcd's programs in PATH. Returns its output, or its error
 /// messages if it failed.
 fn sh(dir: &Path, script: &str) -> Result<String, String> {
-    let quorate = Path::new(env!("CARGO_BIN_EXE_quorate")).parent().unwrap();
     let path = format!(
         "{}:{}:{}",
-        quorate.display(),
+        quorate_dir().display(),
         oracle::dir().display(),
         std::env::var("PATH").unwrap()
     );
-    let output = Command::new("bash")
+    Command::new("bash")
         .args(["-euo", "pipefail", "-c", script])
         .current_dir(dir)
         .env("PATH", path)
-        .output()
-        .unwrap();
-    if output.status.success() {
-        Ok(String::from_utf8(output.stdout).unwrap())
-    } else {
-        Err(String::from_utf8_lossy(&output.stderr).into_owned())
-    }
+        .run()
+        .into_result()
 }
 
 /// Waits until a script succeeds.
 async fn succeeds(dir: &Path, script: &str, processes: &mut [Process]) -> String {
-    eventually(script, SERVES_WITHIN, || {
+    eventually(script, || {
         for process in &mut *processes {
             process.check();
         }
@@ -204,10 +194,7 @@ async fn behind_the_balancer(dir: &Path, node: u16) {
     let file = |name: &str| dir.join(name).display().to_string();
     let cert = file("cert.pem");
     let key = file("key.pem");
-    let start = |name: &str, line: String| {
-        let words = line.split_whitespace().map(str::to_owned);
-        Process::start(name, dir, words.collect())
-    };
+    let start = |name: &str, line: String| Process::start(name, dir, line.split_whitespace());
     let balancer = format!(
         "balancer --listen-client 127.0.0.1:{port} --listen-http 127.0.0.1:{} --listen-stats 127.0.0.1:{} \
          --seed https://localhost:{node} --backend-cacert {cert} --backend-cert {cert} --backend-key {key} \
@@ -281,8 +268,7 @@ async fn a_node_says_that_its_peer_port_is_open_to_everybody() {
         dir.path().join("data").display(),
         port + 1
     );
-    let args = args.split(' ').map(str::to_owned).collect();
-    let mut nodes = [Process::start("node", dir.path(), args)];
+    let mut nodes = [Process::start("node", dir.path(), args.split(' '))];
     succeeds(
         dir.path(),
         &format!("quorate health http://127.0.0.1:{port}/livez"),

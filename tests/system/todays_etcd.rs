@@ -5,7 +5,7 @@ use std::process::Stdio;
 use serde_json::{Value, json};
 use tokio::{io::AsyncWriteExt, process::Command};
 
-use crate::harness::{Cluster, Launcher};
+use crate::harness::{Cluster, Launcher, client_command};
 
 struct Node {
     url: String,
@@ -14,9 +14,7 @@ struct Node {
 
 impl Node {
     async fn start(flags: &[&str]) -> Node {
-        let mut cluster = Launcher::new(1).flags(flags.iter().copied()).prepare();
-        cluster.nodes[0].start_again();
-        cluster.ready().await;
+        let cluster = Launcher::new(1).flags(flags.iter().copied()).start().await;
         let url = cluster.urls().remove(0);
         Node {
             url,
@@ -26,9 +24,7 @@ impl Node {
 
     /// The output of a command, or its error.
     async fn run_with(&self, words: &str, input: &str) -> Result<String, String> {
-        let mut child = Command::new(env!("CARGO_BIN_EXE_quorate"))
-            .args(words.split(' '))
-            .args(["--endpoints", &self.url, "--command-timeout=60s"])
+        let mut child = Command::from(client_command(&self.url, words))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,9 +30,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::codec::CompressionEncoding;
 use tonic::codegen::Service;
 
-use crate::harness::{Process, eventually, free_ports};
+use crate::harness::{DEADLINE, Execute, Process, QUORATE, eventually, free_ports, quorate};
 
-const WITHIN: Duration = Duration::from_secs(60);
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 const PARENT: &str = "00f067aa0ba902b7";
 
@@ -146,7 +144,7 @@ impl Collector {
 
     /// Waits for the first span with this attribute.
     async fn span_with(&self, name: &str, value: &str) -> Exported {
-        eventually(&format!("a span with {name} = {value}"), WITHIN, || async {
+        eventually(&format!("a span with {name} = {value}"), || async {
             let spans = self.spans.lock();
             let found = spans.iter().find(|it| object(&it.span.attributes)[name] == value);
             found.cloned().ok_or_else(|| format!("{spans:?}"))
@@ -205,7 +203,7 @@ impl Server {
         let dir = tempfile::tempdir().unwrap();
         let port = free_ports(3);
         let mut words: Vec<String> = variables.iter().map(|&variable| variable.to_owned()).collect();
-        words.push(env!("CARGO_BIN_EXE_quorate").to_owned());
+        words.push(QUORATE.to_owned());
         words.extend(flags(port).split(' ').map(|word| match word {
             "data" => dir.path().join(word).display().to_string(),
             _ => word.to_owned(),
@@ -215,7 +213,7 @@ impl Server {
             process: Process::start_program(Path::new("env"), "server", dir.path(), words),
             _dir: dir,
         };
-        eventually("a server that responds", WITHIN, || async {
+        eventually("a server that responds", || async {
             let response = reqwest::get(format!("{}/readyz", server.url)).await;
             let response = response.and_then(reqwest::Response::error_for_status);
             response.map_err(|error| format!("{error}: {}", server.process.log_tail()))
@@ -233,26 +231,14 @@ impl Server {
         request.send().await.unwrap().json().await.unwrap()
     }
 
-    async fn logs(&self, text: &str) {
-        eventually(text, WITHIN, || async {
-            let log = self.process.log();
-            if log.contains(text) { Ok(()) } else { Err(log) }
-        })
-        .await;
-    }
-
     async fn stop(&mut self) {
-        assert!(self.process.terminate(WITHIN).await.success());
+        assert!(self.process.terminate(DEADLINE).await.success());
     }
 }
 
 /// Creates certificates, and a collector that only accepts clients with one of them.
 async fn secure_collector(dir: &Path) -> Collector {
-    let made = Command::new(env!("CARGO_BIN_EXE_quorate"))
-        .arg("certs")
-        .arg(dir)
-        .output();
-    assert!(made.unwrap().status.success());
+    quorate().arg("certs").arg(dir).run().assert_success();
     let tls = ServerTls::load(ServerFiles {
         cert: dir.join("server.pem"),
         key: dir.join("server-key.pem"),
@@ -468,7 +454,7 @@ async fn a_collector_that_fails_causes_one_warning() {
             "OTEL_BSP_MAX_QUEUE_SIZE=2",
         ];
         let mut balancer = Server::balancer(&backend, &variables).await;
-        balancer.logs("cannot export traces").await;
+        balancer.process.until_logged("cannot export traces").await;
         for _ in 0..20 {
             balancer.passes_on("/", &[]).await;
         }
@@ -505,5 +491,5 @@ async fn the_last_spans_are_sent_at_the_end_unless_that_takes_too_long() {
     ];
     let mut balancer = Server::balancer(&collector, &variables).await;
     balancer.stop().await;
-    balancer.logs("the last spans may be lost").await;
+    balancer.process.until_logged("the last spans may be lost").await;
 }

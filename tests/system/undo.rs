@@ -4,23 +4,21 @@ use std::{
     fs,
     path::Path,
     process::{Command, Output, Stdio},
-    time::Duration,
 };
 
 use bytes::Bytes;
-use kv_proto::etcdserverpb::{PutRequest, RangeRequest};
+use kv_proto::etcdserverpb::RangeRequest;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, Launcher, eventually};
+use crate::harness::{Cluster, Execute, Launcher, eventually, put, quorate};
 
-const WITHIN: Duration = Duration::from_secs(120);
 /// Together, they exceed the limit of one revision.
 const KEYS: usize = 320;
 const VALUE_BYTES: usize = 100_000;
 
 fn command(cluster: &Cluster, line: &str) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    let mut command = quorate();
     command
         .args(line.split(' '))
         .args(["--endpoints", &cluster.endpoints(), "--command-timeout", "30s"]);
@@ -37,9 +35,7 @@ fn text(output: &Output) -> String {
 }
 
 fn run(cluster: &Cluster, line: &str) -> String {
-    let output = command(cluster, line).output().unwrap();
-    assert!(output.status.success(), "{line}: {}", text(&output));
-    String::from_utf8(output.stdout).unwrap()
+    command(cluster, line).run().assert_success()
 }
 
 fn json_of(cluster: &Cluster, line: &str) -> Value {
@@ -47,9 +43,9 @@ fn json_of(cluster: &Cluster, line: &str) -> Value {
 }
 
 fn fail(cluster: &Cluster, line: &str) -> String {
-    let output = command(cluster, line).output().unwrap();
-    assert_eq!(output.status.code(), Some(1), "{line}: {}", text(&output));
-    text(&output)
+    let output = command(cluster, line).run();
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    output.text()
 }
 
 fn value(number: usize) -> String {
@@ -59,12 +55,9 @@ fn value(number: usize) -> String {
 async fn fill(cluster: &Cluster) {
     let client = cluster.client();
     for number in 0..KEYS {
-        let put = PutRequest {
-            key: format!("app/{number:04}").into(),
-            value: value(number).into(),
-            ..PutRequest::default()
-        };
-        client.put(put).await.unwrap();
+        put(&client, format!("app/{number:04}"), value(number))
+            .await
+            .unwrap();
     }
 }
 
@@ -94,7 +87,7 @@ async fn keys(cluster: &Cluster) -> Vec<(Bytes, Bytes)> {
 }
 
 async fn wait_for(cluster: &Cluster, is_enough: fn(usize) -> bool) {
-    eventually("a part", WITHIN, || async {
+    eventually("a part", || async {
         is_enough(count(cluster).await?)
             .then_some(())
             .ok_or("none yet".to_owned())

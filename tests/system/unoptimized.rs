@@ -1,9 +1,8 @@
 //! A build that is not optimized says so where people might judge its speed.
 
 use std::net::TcpListener;
-use std::process::Command;
 
-use crate::harness::{free_ports, single_node};
+use crate::harness::{Execute, free_ports, quorate, single_node};
 
 const NOTE: &str = "this build is not optimized";
 
@@ -29,8 +28,7 @@ fn demo_node_and_bench_say_it_once() {
         (format!("bench kube create {client}"), true),
         (format!("put a b {client}"), false),
     ] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-        let output = command.args(words.split(' ')).current_dir(&dir).output().unwrap();
+        let output = quorate().args(words.split(' ')).current_dir(&dir).run();
         let said = String::from_utf8_lossy(&output.stderr);
         let expected = usize::from(says_it && cfg!(debug_assertions));
         assert_eq!(said.matches(NOTE).count(), expected, "{words}: {said}");

@@ -8,11 +8,10 @@ mod history;
 mod nodes;
 
 use std::path::Path;
-use std::process::Command;
 
 use quorate_oracle as oracle;
 
-use crate::harness::{Cluster, Launcher};
+use crate::harness::{Cluster, Execute, Launcher, quorate};
 use fixtures::{recorded, unpacked};
 use nodes::{DATA, Nodes, ROOT, peers, run};
 
@@ -95,9 +94,9 @@ async fn backups_of_earlier_builds_are_restored() {
     for dir in unpacked("backup") {
         let mut nodes = Nodes::prepared(Launcher::new(NODES).in_dir(dir.path()));
         for name in ["n1", "n2", "n3"] {
-            let mut restore = Command::new(env!("CARGO_BIN_EXE_quorate"));
+            let mut restore = quorate();
             restore.args(["snapshot", "restore", "backup.db", "--data-dir", name]);
-            assert!(restore.current_dir(dir.path()).status().unwrap().success());
+            restore.current_dir(dir.path()).run().assert_success();
         }
         nodes.start(0..NODES).await;
         let answers = recorded(&dir.path().join("answers.jsonl"));

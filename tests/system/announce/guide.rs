@@ -3,7 +3,7 @@
 use kv_process::child::Signal;
 use serde_json::json;
 
-use super::rig::{Rig, all_answer, prints, url};
+use super::rig::{Rig, all_answer, url};
 use crate::harness::free_ports;
 
 const GUIDE: &str = include_str!("../../../docs/how-to/announce.md");
@@ -70,7 +70,7 @@ async fn the_service_of_the_guide_is_scaled_to_three() {
 
     assert!(GUIDE.contains("`kill %1`"));
     shell.signal(Signal::USR1);
-    prints(&shell, "exit code 143").await;
+    shell.until_logged("exit code 143").await;
     rig.announced(2).await;
     all_answer(web, "/hello", &ports[1..]).await;
 }

@@ -4,8 +4,8 @@ use kv_process::child::Signal;
 use kv_proto::etcdserverpb::DeleteRangeRequest;
 use kv_proto::mvccpb::KeyValue;
 
-use super::rig::{Rig, WITHIN, exit_code, get, is_listening, prints, url};
-use crate::harness::{eventually, free_ports};
+use super::rig::{Rig, exit_code, get, is_listening, url};
+use crate::harness::{DEADLINE, eventually, free_ports};
 
 /// Waits until the key has been written again.
 async fn restored(rig: &Rig, lost: &KeyValue) -> KeyValue {
@@ -37,7 +37,7 @@ async fn a_running_server_is_announced_again_after_every_loss() {
     announce.signal(Signal::CONT);
     restored(&rig, &kv).await;
 
-    assert!(announce.terminate(WITHIN).await.success());
+    assert!(announce.terminate(DEADLINE).await.success());
     rig.announced(0).await;
     get(port, "/").await.unwrap();
 }
@@ -55,27 +55,27 @@ async fn an_outage_of_the_store_ends_only_locks() {
     );
     let mut holder = rig.script("holder", "exec quorate lock name --ttl 6");
     let earlier = rig.announced(2).await;
-    prints(&keeper, "keepalived").await;
-    prints(&holder, "name/").await;
+    keeper.until_logged("keepalived").await;
+    holder.until_logged("name/").await;
 
     rig.cluster.nodes[0].kill();
     let (during, port) = rig.announce("-- python -m server $port");
-    assert_eq!(leaving.terminate(WITHIN).await.code(), Some(143));
+    assert_eq!(leaving.terminate(DEADLINE).await.code(), Some(143));
     assert!(leaving.log().contains("cannot withdraw"));
-    prints(&during, "cannot announce this instance yet").await;
+    during.until_logged("cannot announce this instance yet").await;
     get(port, "/").await.unwrap();
-    prints(&before, "could not be renewed").await;
-    prints(&keeper, "still trying").await;
+    before.until_logged("could not be renewed").await;
+    keeper.until_logged("still trying").await;
     assert_eq!(exit_code(&mut holder).await, Some(1));
 
     let renewals = || keeper.log().matches("keepalived").count();
     let renewed = renewals();
     rig.cluster.nodes[0].start_again();
-    eventually("a renewal", WITHIN, || async {
+    eventually("a renewal", || async {
         (renewals() > renewed).then_some(()).ok_or_else(|| keeper.log())
     })
     .await;
-    prints(&during, "announced key=").await;
+    during.until_logged("announced key=").await;
     let is_new = |kv: &KeyValue| earlier.iter().all(|old| old.lease != kv.lease);
     let is_left = |kvs: &[KeyValue]| kvs.len() == 2 && kvs.iter().all(is_new);
     rig.keys_when("the two that still run", is_left).await;
@@ -115,10 +115,10 @@ async fn a_refusal_is_an_error_and_the_password_stays_secret() {
     }
 
     let (mut app, _) = start("app", "ETCDCTL_USER=app ETCDCTL_PASSWORD=hunter2");
-    prints(&app, "announced key=").await;
+    app.until_logged("announced key=").await;
     assert!(app.log().contains("ETCDCTL_ENDPOINTS=") && !app.log().contains("hunter"));
     rig.output("quorate user revoke-role app app --user root:secret")
         .await;
-    prints(&app, "cannot announce this instance yet").await;
+    app.until_logged("cannot announce this instance yet").await;
     assert!(app.log().contains("permission denied") && app.check());
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use kv_process::child::Signal;
 
-use super::rig::{Rig, WITHIN, all_answer, exit_code, get, is_listening, prints};
-use crate::harness::eventually;
+use super::rig::{Rig, all_answer, exit_code, get, is_listening};
+use crate::harness::{DEADLINE, eventually};
 
 /// A script that does not pass signals on to its server.
 const WRAPPED: &str = r#"-- sh -c "echo \$\$ >wrapper; python -m server $port; exit 1""#;
@@ -23,11 +23,11 @@ async fn requests_finish_before_the_command_gets_the_signal() {
         (Signal::USR2, "USR2"),
     ] {
         app.signal(signal);
-        prints(&app, &format!("got SIG{name}")).await;
+        app.until_logged(&format!("got SIG{name}")).await;
     }
 
     let slow = tokio::spawn(get(web, "/slow"));
-    prints(&app, "a slow request has begun").await;
+    app.until_logged("a slow request has begun").await;
     app.signal(Signal::INT);
     rig.announced(0).await;
     // The request outlasts the time that is waited in any case.
@@ -44,7 +44,7 @@ async fn a_request_that_never_ends_does_not_keep_the_command() {
         let (mut app, port) = rig.announce(&format!("--drain-timeout {limit} -- python -m server $port"));
         rig.announced(1).await;
         let slow = tokio::spawn(get(port, "/slow"));
-        prints(&app, "a slow request has begun").await;
+        app.until_logged("a slow request has begun").await;
         app.signal(Signal::TERM);
         rig.announced(0).await;
         second_signal.inspect(|signal| app.signal(*signal));
@@ -58,7 +58,7 @@ async fn no_process_keeps_the_port() {
     let Some(rig) = Rig::start(1).await else { return };
     let (mut stopped, port) = rig.announce(WRAPPED);
     rig.announced(1).await;
-    assert_eq!(stopped.terminate(WITHIN).await.code(), Some(143));
+    assert_eq!(stopped.terminate(DEADLINE).await.code(), Some(143));
     assert!(!is_listening(port).await);
     rig.announced(0).await;
 
@@ -72,7 +72,7 @@ async fn no_process_keeps_the_port() {
     let (mut killed, port) = rig.announce(WRAPPED);
     rig.announced(1).await;
     killed.kill();
-    eventually("a free port", WITHIN, || async {
+    eventually("a free port", || async {
         (!is_listening(port).await).then_some(()).ok_or(String::new())
     })
     .await;
@@ -82,7 +82,7 @@ async fn no_process_keeps_the_port() {
 async fn a_command_is_announced_only_once_it_is_healthy() {
     let Some(rig) = Rig::start(1).await else { return };
     let (app, _) = rig.announce("--health /ready -- python -m server $port");
-    prints(&app, "not announced yet").await;
+    app.until_logged("not announced yet").await;
     rig.announced(0).await;
     std::fs::write(rig.dir().join("ready"), "").unwrap();
     rig.announced(1).await;
@@ -113,5 +113,6 @@ async fn a_path_of_another_service_causes_a_warning() {
     let Some(rig) = Rig::start(1).await else { return };
     rig.output(r#"quorate put services/other '{"path": "/b"}'"#).await;
     let (app, _) = rig.announce("--path /a,/b -- python -m server $port");
-    prints(&app, "the path /b is reserved for the service other").await;
+    app.until_logged("the path /b is reserved for the service other")
+        .await;
 }

@@ -1,17 +1,16 @@
 //! A store, and the programs that announce themselves in it.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use kv_client::{Client, prefix_end};
 use kv_proto::etcdserverpb::RangeRequest;
 use kv_proto::mvccpb::KeyValue;
 use serde_json::Value;
 
-use crate::harness::{Browser, Cluster, Launcher, Process, eventually, free_ports, peers};
+use crate::harness::{
+    Browser, Cluster, DEADLINE, Launcher, Process, eventually, free_ports, peers, quorate_dir,
+};
 
-/// Timeout for everything. Nothing here is about speed, and the machine may be overloaded.
-pub(super) const WITHIN: Duration = Duration::from_secs(90);
 /// The folder with the Python programs.
 pub(super) const PROGRAMS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/announce");
 
@@ -46,13 +45,12 @@ impl Rig {
 
     /// Runs a script in the folder of the test. It finds `quorate`, Python's programs, and the store.
     pub(super) fn script(&self, name: &str, script: &str) -> Process {
-        let quorate = Path::new(env!("CARGO_BIN_EXE_quorate")).parent().unwrap();
         let quoted = |path: &Path| kv_process::shell::word(path);
         let script = format!(
             "cd {}\nexport PATH={}:{}:$PATH PYTHONPATH={} PYTHONDONTWRITEBYTECODE=1 PYTHONUNBUFFERED=1\n\
              export HOME=$PWD ETCDCTL_ENDPOINTS={} no_proxy='*'\n{script}",
             quoted(self.dir()),
-            quoted(quorate),
+            quoted(quorate_dir()),
             quoted(&self.bin),
             quoted(Path::new(PROGRAMS)),
             self.cluster.endpoints(),
@@ -63,7 +61,7 @@ impl Rig {
     /// The output of a script that must succeed.
     pub(super) async fn output(&self, script: &str) -> String {
         let mut process = self.script(&format!("script-{:x}", rand::random::<u64>()), script);
-        assert!(process.wait_for_exit(WITHIN).await.success(), "{script}");
+        assert!(process.wait_for_exit(DEADLINE).await.success(), "{script}");
         process.log()
     }
 
@@ -103,7 +101,7 @@ impl Rig {
         what: &str,
         is_right: impl Fn(&[KeyValue]) -> bool,
     ) -> Vec<KeyValue> {
-        eventually(what, WITHIN, || async {
+        eventually(what, || async {
             let request = RangeRequest {
                 key: "services/".into(),
                 range_end: prefix_end(b"services/"),
@@ -130,17 +128,8 @@ impl Rig {
     }
 }
 
-/// Waits until a process has printed this text.
-pub(super) async fn prints(process: &Process, text: &str) {
-    eventually(text, WITHIN, || async {
-        let log = process.log();
-        if log.contains(text) { Ok(()) } else { Err(log) }
-    })
-    .await;
-}
-
 pub(super) async fn exit_code(process: &mut Process) -> Option<i32> {
-    process.wait_for_exit(WITHIN).await.code()
+    process.wait_for_exit(DEADLINE).await.code()
 }
 
 /// The body of a successful response.
@@ -154,7 +143,7 @@ pub(super) async fn get(port: u16, path: &str) -> Result<String, String> {
 /// Waits until each of these instances has answered through the balancer. Their responses contain their ports.
 pub(super) async fn all_answer(balancer: u16, path: &str, ports: &[u16]) {
     let waiting = parking_lot::Mutex::new(ports.to_vec());
-    eventually("responses from all instances", WITHIN, || async {
+    eventually("responses from all instances", || async {
         let body = get(balancer, path).await?;
         let mut waiting = waiting.lock();
         waiting.retain(|port| !body.contains(&port.to_string()));

@@ -7,8 +7,8 @@ use kv_process::child::Signal;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
-use super::rig::{Rig, WITHIN, all_answer, exit_code, prints, url};
-use crate::harness::{Process, eventually};
+use super::rig::{Rig, all_answer, exit_code, url};
+use crate::harness::{DEADLINE, Process, eventually};
 
 /// Each `quorate announce` writes the ID of the process group of its command to a file that is named after the port.
 const SITE: &str = r#"--path /site -- sh -c "echo \$\$ >$port; exec gunicorn --threads 4 --bind 127.0.0.1:$port site_in_flask:app""#;
@@ -27,7 +27,7 @@ impl Visitors {
         let failures = Arc::new(Mutex::new(Vec::new()));
         let http = reqwest::Client::builder()
             .no_proxy()
-            .timeout(WITHIN)
+            .timeout(DEADLINE)
             .build()
             .unwrap();
         let visit = |_| {
@@ -55,7 +55,7 @@ impl Visitors {
     /// Waits for further responses, and checks that no request has failed.
     async fn are_served(&self) {
         let enough = self.answered.load(Relaxed) + 30;
-        eventually("responses", WITHIN, || async {
+        eventually("responses", || async {
             (self.answered.load(Relaxed) >= enough)
                 .then_some(())
                 .ok_or(String::new())
@@ -85,17 +85,17 @@ async fn a_site_and_a_chat_outlive_their_instances_and_the_leader() {
         "guests",
         &format!("exec python -m guests ws://127.0.0.1:{web}/chat"),
     );
-    prints(&guests, "all are here").await;
+    guests.until_logged("all are here").await;
     let talk = async |expected: &str| {
         guests.signal(Signal::USR1);
-        prints(&guests, expected).await;
+        guests.until_logged(expected).await;
     };
     let readers = Visitors::start(web, &reqwest::Method::GET);
 
     // A balancer cannot repeat a POST, so these show that an orderly stop interrupts no request.
     let writers = Visitors::start(web, &reqwest::Method::POST);
     writers.are_served().await;
-    assert!(sites[0].0.terminate(WITHIN).await.success());
+    assert!(sites[0].0.terminate(DEADLINE).await.success());
     sites[0].0.start_again();
     let leader = rig.cluster.leader().await;
     rig.cluster.nodes[leader].kill();

@@ -4,12 +4,14 @@ use std::process::Command;
 
 use quorate_needs::Need;
 
+use crate::harness::{Execute, QUORATE};
+
 fn has_namespaces() -> bool {
     let need = Need {
         what: "root, network namespaces with a tun device, and Python",
         cure: "install the Debian packages python3 and iproute2, and run as root, outside of containers",
     };
-    let probe = Command::new("unshare")
+    let is_supported = Command::new("unshare")
         .args([
             "--net",
             "--mount",
@@ -17,8 +19,8 @@ fn has_namespaces() -> bool {
             "-c",
             "ip tuntap add mode tun name probe && python3 -V",
         ])
-        .output();
-    need.is_met(rustix::process::geteuid().is_root() && probe.is_ok_and(|output| output.status.success()))
+        .succeeds();
+    need.is_met(rustix::process::geteuid().is_root() && is_supported)
 }
 
 #[test]
@@ -28,12 +30,11 @@ fn a_leader_behind_a_faulty_link_gives_way() {
     }
     let out = tempfile::tempdir().unwrap();
     let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/chaos/outages"))
-        .env("QUORATE_BINARY", env!("CARGO_BIN_EXE_quorate"))
+        .env("QUORATE_BINARY", QUORATE)
         // The simulation checks how long it takes. Here, other tests keep the machine busy.
         .args(["--faults", "mtu", "--seconds", "15", "--untimed", "--out"])
         .arg(out.path())
-        .output()
-        .unwrap();
+        .run();
     print!("{}", String::from_utf8_lossy(&output.stderr));
     print!("{}", String::from_utf8_lossy(&output.stdout));
     assert_eq!(output.status.code(), Some(0));

@@ -8,22 +8,22 @@ use std::process::Command;
 use quorate_needs::Need;
 use serde_json::Value;
 
-const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
+use crate::harness::{Execute, QUORATE};
 
 fn can_cut_power() -> bool {
     let need = Need {
         what: "root, a loop device and Python",
         cure: "install the Debian packages python3 and e2fsprogs, and run as root, outside of containers",
     };
-    let probe = Command::new("unshare")
+    let is_supported = Command::new("unshare")
         .args([
             "--mount",
             "sh",
             "-c",
             "losetup --find && mkfs.ext4 -V && python3 -V",
         ])
-        .output();
-    need.is_met(rustix::process::geteuid().is_root() && probe.is_ok_and(|output| output.status.success()))
+        .succeeds();
+    need.is_met(rustix::process::geteuid().is_root() && is_supported)
 }
 
 /// Returns the verdict of a run that must exit with `code`.
@@ -33,8 +33,7 @@ fn power_cut(program: &Path, out: &Path, rounds: &str, code: i32) -> Value {
         // With this seed, the cluster of three loses one node in one round, and all in another.
         .args(["--seed", "900", "--rounds", rounds, "--out"])
         .arg(out)
-        .output()
-        .unwrap();
+        .run();
     print!("{}", String::from_utf8_lossy(&output.stderr));
     print!("{}", String::from_utf8_lossy(&output.stdout));
     assert_eq!(output.status.code(), Some(code));

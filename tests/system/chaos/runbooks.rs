@@ -4,6 +4,8 @@ use std::process::Command;
 
 use quorate_needs::Need;
 
+use crate::harness::{Execute, QUORATE};
+
 #[test]
 fn the_commands_of_two_runbooks_make_the_cluster_healthy() {
     let need = Need {
@@ -15,11 +17,10 @@ fn the_commands_of_two_runbooks_make_the_cluster_healthy() {
     }
     let out = tempfile::tempdir().unwrap();
     let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/chaos/runbooks"))
-        .env("QUORATE_BINARY", env!("CARGO_BIN_EXE_quorate"))
+        .env("QUORATE_BINARY", QUORATE)
         .args(["--only", "QuorateFinding,QuorateNoFailureTolerance", "--out"])
         .arg(out.path())
-        .output()
-        .unwrap();
+        .run();
     print!("{}", String::from_utf8_lossy(&output.stderr));
     print!("{}", String::from_utf8_lossy(&output.stdout));
     assert_eq!(output.status.code(), Some(0));

@@ -6,6 +6,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
+use crate::harness::Execute;
+
 const SOURCE: &str = "crates/chaos/src/lib.rs";
 
 /// Writes an executable file that was last changed at this time.
@@ -44,8 +46,7 @@ fn the_scripts_use_a_current_build_or_the_one_that_is_named() {
             .envs(variables.iter().copied())
             .current_dir(root)
             .arg("pause")
-            .output()
-            .unwrap()
+            .run()
     };
     let chooses = |dir: &str, variables: &[(&str, &str)]| {
         let output = run(variables);

@@ -1,11 +1,10 @@
 //! The console for somebody who uses a keyboard or a screen reader, has a wrong clock, or watches a cluster with a long history.
 
-use kv_proto::etcdserverpb::PutRequest;
 use quorate_browser::{ENTER, TAB};
 use serde_json::json;
 
-use super::{Console, FOCUSED, UP, WITHIN, write_folders};
-use crate::harness::eventually;
+use super::{Console, FOCUSED, UP, write_folders};
+use crate::harness::{eventually, put};
 
 const END: &str = "\u{e010}";
 
@@ -89,11 +88,8 @@ async fn a_key_in_a_long_list_is_deleted_with_a_few_keystrokes() {
     let browser = &console.browser;
     let client = console.client();
     write_folders(&client, 150).await;
-    let put = PutRequest {
-        key: "many/0000148a".into(),
-        ..PutRequest::default()
-    };
-    client.put(put.clone()).await.unwrap();
+    let key = "many/0000148a";
+    put(&client, key, "").await.unwrap();
     browser.go(&console.url("keys/many/")).await;
     browser.press("Enable editing").await;
     browser.press("Allow changes").await;
@@ -114,8 +110,8 @@ async fn a_key_in_a_long_list_is_deleted_with_a_few_keystrokes() {
 
     // A change replaces the button. The page does not say when its watch has begun, so the write is repeated.
     browser.run("window.before = document.activeElement").await;
-    eventually("the change", WITHIN, || async {
-        client.put(put.clone()).await.unwrap();
+    eventually("the change", || async {
+        put(&client, key, "").await.unwrap();
         let is_replaced = browser.run("return !window.before.isConnected").await == true;
         is_replaced
             .then_some(())
@@ -123,11 +119,7 @@ async fn a_key_in_a_long_list_is_deleted_with_a_few_keystrokes() {
     })
     .await;
     assert_eq!(browser.run(FOCUSED).await, "Delete");
-    let last = PutRequest {
-        value: "final".into(),
-        ..put
-    };
-    client.put(last).await.unwrap();
+    put(&client, key, "final").await.unwrap();
     browser.finds("//div[@class='viewer']/pre[.='final']").await;
 
     browser.type_keys(ENTER).await;

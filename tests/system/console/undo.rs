@@ -1,9 +1,10 @@
 //! Undo in the console: with a request that times out, and after later changes.
 
-use kv_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
+use kv_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 use serde_json::json;
 
 use super::{Console, write_folders};
+use crate::harness::put;
 
 /// Answers the next confirmed change as a node does at its deadline, after MEANWHILE has happened. A real timeout would leave
 /// that to chance.
@@ -73,29 +74,16 @@ async fn later_changes_are_kept_and_an_object_of_kubernetes_shows_its_fields() {
     let console = Console::open(false).await;
     let browser = &console.browser;
     let client = console.client();
-    let put = async |key: &'static str, value: &'static [u8]| {
-        client
-            .put(PutRequest {
-                key: key.into(),
-                value: value.into(),
-                ..PutRequest::default()
-            })
-            .await
-            .unwrap();
-    };
-    put(
-        "pod",
-        include_bytes!("../../../kv-client/cli/src/bench/kube/samples/web-ready.bin"),
-    )
-    .await;
-    put("port", b"80").await;
+    let pod = include_bytes!("../../../kv-client/cli/src/bench/kube/samples/web-ready.bin");
+    put(&client, "pod", pod.as_slice()).await.unwrap();
+    put(&client, "port", "80").await.unwrap();
     let all = DeleteRangeRequest {
         key: "po".into(),
         range_end: "pp".into(),
         prev_kv: false,
     };
     client.delete_range(all).await.unwrap();
-    put("port", b"81").await;
+    put(&client, "port", "81").await.unwrap();
     browser.go("about:blank").await;
     browser.go(&console.url("keys")).await;
     browser

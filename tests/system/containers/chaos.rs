@@ -1,9 +1,9 @@
 //! `quorate chaos --compose` removes only what it has added.
 
 use std::path::Path;
-use std::process::Command;
 
 use super::{Compose, Project, ROOT, docker};
+use crate::harness::{Execute, quorate};
 
 /// Injects a fault once, and checks the exit code and the output.
 fn chaos(project: &Project, fault: &str, code: i32, words: &str) {
@@ -17,7 +17,7 @@ fn chaos(project: &Project, fault: &str, code: i32, words: &str) {
     {
         path = format!("{}:{path}", dir.display());
     }
-    let output = Command::new(env!("CARGO_BIN_EXE_quorate"))
+    let output = quorate()
         .args([
             "chaos",
             fault,
@@ -33,9 +33,8 @@ fn chaos(project: &Project, fault: &str, code: i32, words: &str) {
         .envs(compose.get_envs().map(|(name, value)| (name, value.unwrap())))
         .env("COMPOSE_PROJECT_NAME", &project.name)
         .env("PATH", path)
-        .output()
-        .unwrap();
-    let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        .run();
+    let said = output.text();
     assert!(
         output.status.code() == Some(code) && said.contains(words),
         "{said}"

@@ -3,15 +3,14 @@
 //! `QUORATE_COMPOSE_SEED` repeats the commands of a run.
 
 use std::collections::BTreeSet;
-use std::process::Command;
 
 use kv_client::{Client, Config};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 
-use super::{Compose, Project, REAP_AFTER, WITHIN, register_in_the_end};
-use crate::harness::{Browser, eventually};
+use super::{Compose, Project, REAP_AFTER, register_in_the_end};
+use crate::harness::{Browser, Execute, eventually, quorate};
 
 const ROUNDS: usize = 5;
 /// The number of nodes in docker-compose.yml.
@@ -49,7 +48,7 @@ fn change(project: &Project, random: &mut StdRng) -> usize {
 async fn check_members(project: &Project) {
     let endpoints: Vec<String> = project.nodes().into_iter().map(|(_, url)| url).collect();
     let client = Client::new(Config::new(endpoints.clone())).unwrap();
-    let list = eventually("the members", WITHIN, || async {
+    let list = eventually("the members", || async {
         client.member_list(true).await.map_err(|error| error.to_string())
     })
     .await;
@@ -61,10 +60,10 @@ async fn check_members(project: &Project) {
     );
 
     // A finding from the time before the announcements lasts until the next probe of its link.
-    eventually("no member is said to have lost its data", WITHIN, || async {
-        let mut status = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    eventually("no member is said to have lost its data", || async {
+        let mut status = quorate();
         status.args(["status", "-w", "json", "--endpoints", &endpoints[0]]);
-        let report: Value = serde_json::from_slice(&status.output().unwrap().stdout).unwrap_or_default();
+        let report: Value = serde_json::from_slice(&status.run().stdout).unwrap_or_default();
         let mut problems = report["problems"].as_array().into_iter().flatten();
         let has_alarm = problems.any(|problem| problem["code"] == "member-lost-data");
         let is_right = report["members"].is_array() && !has_alarm;
@@ -101,7 +100,7 @@ async fn run_sequence(reap_after: &'static str) {
         register_in_the_end(&browser, &name).await;
         registered.insert(0, name);
         check_members(&project).await;
-        eventually("all names, newest first", WITHIN, || async {
+        eventually("all names, newest first", || async {
             let listed = browser.names().await?;
             (listed == registered).then_some(()).ok_or(format!("{listed:?}"))
         })

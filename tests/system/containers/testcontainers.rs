@@ -2,8 +2,9 @@
 
 use std::process::Command;
 
-use super::{Compose, Project, run};
+use super::{Compose, Project};
 use crate::clients::installed;
+use crate::harness::Execute;
 
 const PAGE: &str = include_str!("../../../docs/operating/docker.md");
 
@@ -18,10 +19,12 @@ fn testcontainers_waits_for_etcds_line() {
     let (_, rest) = PAGE.split_once("```python\n").unwrap();
     let (code, _) = rest.split_once("```").unwrap();
     let code = code.replace(r#""quorate""#, &format!("{:?}", project.image));
-    let printed = run(Command::new("python3")
+    let printed = Command::new("python3")
         .args(["-c", &code])
         .env("PYTHONPATH", library)
         // Its helper that removes containers would have to be pulled.
-        .env("TESTCONTAINERS_RYUK_DISABLED", "true"));
-    assert_eq!(printed, "hello");
+        .env("TESTCONTAINERS_RYUK_DISABLED", "true")
+        .run()
+        .assert_success();
+    assert_eq!(printed.trim(), "hello");
 }

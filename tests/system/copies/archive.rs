@@ -2,7 +2,7 @@ use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf};
 
 use serde_json::Value;
 
-use super::{WITHIN, World};
+use super::World;
 use crate::harness::eventually;
 
 fn timelines(world: &World, url: &str) -> Vec<Value> {
@@ -226,7 +226,7 @@ async fn after_a_change_of_keys_the_new_one_restores_the_newest_point() {
     site.start(&format!("--encrypt-to={new}")).await;
     site.has_archived(site.write("b", 1).await).await;
     let kept = site.keys_at(0).await;
-    eventually("a second full backup", WITHIN, || async {
+    eventually("a second full backup", || async {
         let listed = timelines(&world, &url);
         (listed[0]["spans"][0]["backups"] == 2)
             .then_some(())
@@ -272,7 +272,7 @@ async fn backups_can_be_at_urls_and_encrypted() {
         world.path("scheduled")
     ))
     .await;
-    let scheduled = eventually("a scheduled backup", WITHIN, || async {
+    let scheduled = eventually("a scheduled backup", || async {
         let files = fs::read_dir(world.path("scheduled")).map_err(|error| error.to_string())?;
         let mut files = files.map(|entry| entry.unwrap().path());
         let found = files.find(|file| file.extension().is_some_and(|ending| ending == "age"));

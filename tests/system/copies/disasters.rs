@@ -1,14 +1,14 @@
 //! The bad day, through the commands. `tests/sim/src/sites` has many more orders of events.
 
-use kv_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, request_op::Request};
+use kv_proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest, request_op::Request};
 
-use super::{Site, WITHIN, World};
-use crate::harness::eventually;
+use super::{Site, World};
+use crate::harness::{DEADLINE, Execute, QUORATE, eventually, put_request, quorate};
 
 impl Site<'_> {
     async fn stop(&mut self) {
         for node in &mut self.cluster.nodes {
-            assert!(node.terminate(WITHIN).await.success());
+            assert!(node.terminate(DEADLINE).await.success());
         }
     }
 
@@ -45,7 +45,7 @@ impl Site<'_> {
     }
 
     async fn warns(&self, words: &str) {
-        eventually(words, WITHIN, || async {
+        eventually(words, || async {
             let (cluster, _) = self
                 .client
                 .cluster_with_copies()
@@ -290,12 +290,10 @@ async fn writes_that_an_archive_is_known_to_lack_are_reported() {
 #[test]
 fn a_list_of_unset_keys_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let mut node = std::process::Command::new(env!("CARGO_BIN_EXE_quorate"));
-    let output = node
+    let output = quorate()
         .args(["node", "--encrypt-to", ","])
         .current_dir(&dir)
-        .output()
-        .unwrap();
+        .run();
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && said.contains("no key"), "{said}");
 }
@@ -323,7 +321,7 @@ async fn a_leader_without_the_flags_refuses_until_they_are_turned_off() {
 
     east.restart_with(&format!("--archive={url} --encrypt-to=none"))
         .await;
-    eventually("a plain backup", WITHIN, || async {
+    eventually("a plain backup", || async {
         has_plain_backup().then_some(()).ok_or(String::new())
     })
     .await;
@@ -355,7 +353,7 @@ async fn lost_objects_are_healed_and_an_unreadable_fence_is_an_error() {
             .then_some(())
             .ok_or(String::new())
     };
-    eventually("a new full backup", WITHIN, is_healed).await;
+    eventually("a new full backup", is_healed).await;
     world.restores(&url, last);
     world.fails(&format!("archive verify {url} --all"), &["is missing"]);
 
@@ -376,12 +374,9 @@ async fn a_standby_copies_a_deletion_that_is_larger_than_an_entry_of_the_log() {
     east.start("").await;
     for batch in 0..(34 << 20) / KEY_BYTES / 128 {
         let op = |number| {
-            let key = format!("{:x<KEY_BYTES$}", format!("big/{batch}/{number}/")).into();
+            let key = format!("{:x<KEY_BYTES$}", format!("big/{batch}/{number}/"));
             RequestOp {
-                request: Some(Request::RequestPut(PutRequest {
-                    key,
-                    ..PutRequest::default()
-                })),
+                request: Some(Request::RequestPut(put_request(key, ""))),
             }
         };
         east.client
@@ -453,7 +448,7 @@ fn a_switchover_and_a_forced_promotion_under_load_lose_nothing_that_was_copied()
     };
     let out = tempfile::tempdir().unwrap();
     let output = std::process::Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/chaos/failover"))
-        .env("QUORATE_BINARY", env!("CARGO_BIN_EXE_quorate"))
+        .env("QUORATE_BINARY", QUORATE)
         .env("MINIO", minio)
         .args([
             "--nodes",
@@ -467,8 +462,7 @@ fn a_switchover_and_a_forced_promotion_under_load_lose_nothing_that_was_copied()
             "--out",
         ])
         .arg(out.path())
-        .output()
-        .unwrap();
-    let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+        .run();
+    let said = output.text();
     assert!(output.status.success() && said.contains("PASSED"), "{said}");
 }

@@ -5,26 +5,16 @@ mod disasters;
 mod standby;
 mod throttling;
 
-use std::{
-    path::Path,
-    process::{Command, Output},
-    time::Duration,
-};
+use std::{path::Path, time::Duration};
 
 use age::secrecy::ExposeSecret;
 use kv_client::{Client, Config};
-use kv_proto::{
-    copies::Copies,
-    etcdserverpb::{PutRequest, RangeRequest},
-    mvccpb::KeyValue,
-};
+use kv_proto::{copies::Copies, etcdserverpb::RangeRequest, mvccpb::KeyValue};
 use quorate_chaos::minio::Minio;
 use quorate_needs::Need;
 use tempfile::TempDir;
 
-use crate::harness::{Cluster, Launcher, eventually};
-
-const WITHIN: Duration = Duration::from_secs(90);
+use crate::harness::{Cluster, Execute, Finished, Launcher, eventually, put_eventually, quorate};
 
 /// The program of MinIO. Without it, the test counts as skipped, and should return.
 pub(crate) fn minio() -> Option<&'static str> {
@@ -90,24 +80,18 @@ impl World {
         (file, identity.to_public().to_string())
     }
 
-    fn output(&self, line: &str) -> Output {
+    fn output(&self, line: &str) -> Finished {
         self.output_with(line, self.variables())
     }
 
-    fn output_with(&self, line: &str, variables: Vec<(String, String)>) -> Output {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    fn output_with(&self, line: &str, variables: Vec<(String, String)>) -> Finished {
+        let mut command = quorate();
         command.args(line.split(' ')).args(["--command-timeout", "60s"]);
-        tokio::task::block_in_place(|| command.envs(variables).env("TZ", "UTC").output().unwrap())
+        tokio::task::block_in_place(|| command.envs(variables).env("TZ", "UTC").run())
     }
 
     fn run(&self, line: &str) -> String {
-        let output = self.output(line);
-        assert!(
-            output.status.success(),
-            "{line}: {}",
-            String::from_utf8_lossy(&output.stderr)
-        );
-        String::from_utf8(output.stdout).unwrap()
+        self.output(line).assert_success()
     }
 
     #[track_caller]
@@ -144,7 +128,7 @@ impl World {
             .flags(["--election-timeout=3000"])
             .prepare();
         let mut config = Config::new(cluster.urls());
-        config.request_timeout = WITHIN / 3;
+        config.request_timeout = Duration::from_secs(30);
         Site {
             world: self,
             cluster,
@@ -202,12 +186,8 @@ impl Site<'_> {
     async fn write(&self, prefix: &str, keys: usize) -> i64 {
         let mut revision = 0;
         for number in 0..keys {
-            let written = || async {
-                put(&self.client, format!("{prefix}{number}"))
-                    .await
-                    .map_err(|error| error.to_string())
-            };
-            revision = eventually("a write", WITHIN, written).await;
+            let key = format!("{prefix}{number}");
+            revision = put_eventually(&self.client, &key, &value_of(&key)).await;
         }
         revision
     }
@@ -227,11 +207,11 @@ impl Site<'_> {
                 .await
                 .map_err(|error| error.to_string())
         };
-        eventually("all keys", WITHIN, read).await.kvs
+        eventually("all keys", read).await.kvs
     }
 
     async fn reports(&self, what: &str, is_true: impl Fn(&Copies) -> bool) {
-        eventually(what, WITHIN, || async {
+        eventually(what, || async {
             let (_, copies) = self
                 .client
                 .cluster_with_copies()
@@ -262,11 +242,6 @@ impl Site<'_> {
     }
 }
 
-async fn put(client: &Client, key: String) -> Result<i64, kv_client::Error> {
-    let request = PutRequest {
-        value: format!("the value of {key}").into(),
-        key: key.into(),
-        ..PutRequest::default()
-    };
-    Ok(client.put(request).await?.header.unwrap().revision)
+fn value_of(key: &str) -> String {
+    format!("the value of {key}")
 }

@@ -8,15 +8,15 @@ use kv_proto::etcdserverpb::{
 };
 use serde_json::Value;
 
-use super::{Site, WITHIN, World, put};
-use crate::harness::eventually;
+use super::{Site, World, value_of};
+use crate::harness::{DEADLINE, eventually, put};
 
 /// Writes until the cluster refuses because it is a standby. Returns the acknowledged keys.
 async fn write_until_fenced(client: Client, prefix: &str) -> Vec<String> {
     let mut acknowledged = Vec::new();
     for number in 0.. {
         let key = format!("{prefix}{number}");
-        match put(&client, key.clone()).await {
+        match put(&client, key.as_str(), value_of(&key)).await {
             Ok(_) => acknowledged.push(key),
             Err(error) if error.to_string().contains("is a standby") => break,
             Err(_) => {}
@@ -39,7 +39,7 @@ async fn hand_over(from: &Site<'_>, to: &Site<'_>, prefix: &'static str) {
             .then_some(())
             .ok_or(String::new())
     };
-    eventually("the first write", WITHIN, is_written).await;
+    eventually("the first write", is_written).await;
     let said = to.run("standby promote");
     assert!(said.starts_with("Promoted: "), "{said}");
     let acknowledged = writer.await.unwrap();
@@ -71,7 +71,7 @@ async fn hand_over_roles(from: &Site<'_>, to: &Site<'_>, prefix: &'static str) {
         let roles = from.run("role list");
         roles.contains(prefix).then_some(()).ok_or(roles)
     };
-    eventually("the first role", WITHIN, is_written).await;
+    eventually("the first role", is_written).await;
     to.run("standby promote");
     let acknowledged = writer.await.unwrap();
     let roles = to.run("role list");
@@ -207,7 +207,7 @@ async fn a_fenced_primary_keeps_its_last_role_after_a_failed_promotion() {
         let has_both = status.contains("Neither may be") && status.contains("cannot follow its source");
         has_both.then_some(()).ok_or(status)
     };
-    eventually("the warning and its cause", WITHIN, says_both).await;
+    eventually("the warning and its cause", says_both).await;
     east.run("standby promote --force --yes");
     assert_eq!(east.run("role list"), "last\n");
 }
@@ -413,7 +413,7 @@ async fn only_the_primary_renews_leases_and_keeps_watches_that_require_a_leader(
     west.run(&renew);
     world.fails(&east.line(&renew), &["is a standby"]);
     world.fails(&east.line(&ask), &["is a standby"]);
-    let ended = tokio::time::timeout(WITHIN, open.next()).await.unwrap();
+    let ended = tokio::time::timeout(DEADLINE, open.next()).await.unwrap();
     for error in [
         ended.unwrap().unwrap_err(),
         watches.watch(request()).await.unwrap_err(),
@@ -442,6 +442,6 @@ async fn a_watch_on_a_standby_learns_that_compaction_has_passed_it() {
     };
     let mut watch = west.client.watch(watch).await.unwrap();
     east.start("").await;
-    let first = tokio::time::timeout(WITHIN, watch.next()).await.unwrap();
+    let first = tokio::time::timeout(DEADLINE, watch.next()).await.unwrap();
     assert!(matches!(first, Some(Err(Error::Compacted { .. }))), "{first:?}");
 }

@@ -1,6 +1,6 @@
 //! Commands retry what an object store throttles. The leader's uploads report it instead.
 
-use std::{process::Output, sync::Arc};
+use std::sync::Arc;
 
 use axum::{
     Router,
@@ -77,7 +77,7 @@ impl Proxy {
         let output = world.output_with(line, self.variables.clone());
         assert!(output.status.success(), "{line}: {output:?}");
         assert_eq!(self.fault.lock().left, 0, "{line}");
-        stderr(&output)
+        output.stderr_text()
     }
 
     fn rejection(&self, request: &Request) -> Option<StatusCode> {
@@ -107,10 +107,6 @@ async fn forward(State(proxy): State<Proxy>, request: Request) -> Response {
     let mut headers = answer.headers().clone();
     headers.remove(http::header::TRANSFER_ENCODING);
     (status, headers, Body::from(answer.bytes().await.unwrap())).into_response()
-}
-
-fn stderr(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -148,7 +144,7 @@ async fn commands_outlast_throttling_but_not_wrong_settings() {
         (StatusCode::BAD_GATEWAY, 3),
     ] {
         proxy.reject(Method::GET, "", status, usize::MAX);
-        let said = stderr(&world.output_with(&list, proxy.variables.clone()));
+        let said = world.output_with(&list, proxy.variables.clone()).stderr_text();
         assert!(
             said.contains(&status.to_string()) && said.contains("check the URL"),
             "{said}"
@@ -159,7 +155,7 @@ async fn commands_outlast_throttling_but_not_wrong_settings() {
     let mut variables = world.variables();
     variables.push(("AWS_ENDPOINT_URL_S3".to_owned(), closed.clone()));
     variables.push(("AWS_ENDPOINT_URL".to_owned(), closed));
-    let said = stderr(&world.output_with(&list, variables));
+    let said = world.output_with(&list, variables).stderr_text();
     assert!(
         said.contains("check the URL") && !said.contains("retrying"),
         "{said}"

@@ -3,13 +3,13 @@
 use std::process::Stdio;
 
 use kv_client::{Client, Config};
-use kv_proto::etcdserverpb::{MemberAddRequest, PutRequest, RangeRequest};
+use kv_proto::etcdserverpb::{MemberAddRequest, RangeRequest};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-use super::{Demo, LINE_WITHIN, PORTS, kill};
-use crate::harness::{eventually, free_ports};
+use super::{Demo, PORTS, kill};
+use crate::harness::{DEADLINE, QUORATE, eventually, free_ports, put};
 
 struct Host {
     demo: Demo,
@@ -23,13 +23,13 @@ impl Host {
         let mut demo = Demo::start(dir.path(), free_ports(PORTS), &["--no-web-apps"]);
         demo.ready().await;
         let mut config = Config::new([format!("127.0.0.1:{}", demo.base_port + 10)]);
-        config.request_timeout = LINE_WITHIN;
+        config.request_timeout = DEADLINE;
         let client = Client::new(config).unwrap();
         Host { demo, client, dir }
     }
 
     fn chaos(&self, fault: &str, rounds: &str) -> Child {
-        Command::new(env!("CARGO_BIN_EXE_quorate"))
+        Command::new(QUORATE)
             .args([
                 "chaos",
                 fault,
@@ -58,7 +58,7 @@ impl Host {
     }
 
     async fn has_voters(&self, count: usize) {
-        eventually("the voters", LINE_WITHIN, || async {
+        eventually("the voters", || async {
             let members = self.members().await;
             let is_so = members.len() == count && members.iter().all(|(_, is_learner)| !is_learner);
             is_so.then_some(()).ok_or(format!("{members:?}"))
@@ -85,11 +85,7 @@ async fn ends(run: Child, code: i32, words: &str) {
 async fn chaos_keeps_the_members_and_keys_of_a_demo() {
     let mut host = Host::start().await;
     let before = host.members().await;
-    let put = PutRequest {
-        key: "chaos/theory".into(),
-        ..PutRequest::default()
-    };
-    host.client.put(put).await.unwrap();
+    put(&host.client, "chaos/theory", "").await.unwrap();
     ends(host.chaos("add-node", "1"), 0, "PASSED").await;
     ends(host.chaos("remove-node", "2"), 0, "made the leader").await;
     assert_eq!(host.members().await, before);

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kv_proto::etcdserverpb::PutRequest;
 use regex::Regex;
 
 use super::Verdict;
 use super::image::Image;
 use super::ledger::{Ledger, noise};
 use super::rig::{Rig, text};
+use crate::harness::put_request;
 
 const FORMAT_3: &str = "--compatible-with=0.1.1";
 
@@ -192,11 +192,7 @@ pub(super) async fn write_ballast(rig: &mut Rig, mebibytes: usize) -> Verdict {
 }
 
 async fn put_unchecked(rig: &mut Rig, key: Bytes, value: Bytes) -> Verdict {
-    let request = PutRequest {
-        key,
-        value,
-        ..Default::default()
-    };
+    let request = put_request(key, value);
     let client = rig.patient_client();
     rig.until("a write", async |_| {
         client.put(request.clone()).await.map(drop).map_err(text)

@@ -7,13 +7,13 @@ use kv_client::{Client, Config};
 
 use super::ledger::{Ledger, read_all};
 use super::{Verdict, setting};
-use crate::harness::{Cluster, FaultyDisk, Launcher};
+use crate::harness::{Cluster, FaultyDisk, Launcher, QUORATE};
 
 pub(super) const POLL: Duration = Duration::from_millis(20);
 
 /// The program under test.
 pub(super) fn binary() -> PathBuf {
-    setting("BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_quorate").into())
+    setting("BINARY").unwrap_or_else(|| QUORATE.into())
 }
 
 /// How long anything may take that must happen.

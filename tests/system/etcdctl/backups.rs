@@ -3,16 +3,17 @@
 #[path = "../../../crates/backup/src/bolt/invariants.rs"]
 mod invariants;
 
-use std::{fs, path::Path, process::Command, time::Duration};
+use std::{fs, path::Path, process::Command};
 
 use kv_client::{Client, Config};
 use kv_proto::{
-    etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse},
+    etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest, RangeResponse},
     mvccpb::KeyValue,
 };
 use quorate_oracle as oracle;
 
 use super::target::Target;
+use crate::harness::{DEADLINE, Execute, put};
 
 /// What `quorate snapshot save` of release 0.1.1 wrote for 124 leaves: the second branch has only one child.
 const LONE_CHILD: &str = concat!(
@@ -23,21 +24,15 @@ const LONE_CHILD: &str = concat!(
 const LEAF_BYTES: usize = 4010;
 /// With the longest names, each role has a leaf, and three fill a branch. So ten have a remainder at two levels.
 const ROLES: usize = 10;
-const PATIENCE: Duration = Duration::from_secs(60);
 
 fn client(target: &Target) -> Client {
     let mut config = Config::new([target.endpoint()]);
-    config.request_timeout = PATIENCE;
+    config.request_timeout = DEADLINE;
     Client::new(config).unwrap()
 }
 
-async fn put(client: &Client, key: &str, bytes: usize) {
-    let request = PutRequest {
-        key: key.to_owned().into(),
-        value: vec![b'x'; bytes].into(),
-        ..Default::default()
-    };
-    client.put(request).await.unwrap();
+async fn put_of_size(client: &Client, key: &str, bytes: usize) {
+    put(client, key, vec![b'x'; bytes]).await.unwrap();
 }
 
 async fn everything(client: &Client) -> RangeResponse {
@@ -63,7 +58,7 @@ async fn compact(client: &Client) -> Vec<KeyValue> {
 async fn call(target: &Target, path: &str, body: String) {
     let http = reqwest::Client::builder()
         .no_proxy()
-        .timeout(PATIENCE)
+        .timeout(DEADLINE)
         .build()
         .unwrap();
     let request = http.post(format!("{}/v3/{path}", target.endpoint())).body(body);
@@ -84,8 +79,7 @@ fn save(target: &Target, backup: &Path) -> usize {
         "snapshot",
         "save",
     ]);
-    let output = command.arg(backup).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
+    command.arg(backup).run().assert_success();
     let file = fs::read(backup).unwrap();
     assert_eq!(invariants::check(&file).err(), None, "{}", backup.display());
     // Only in that bucket does the first key of a leaf have 17 bytes with an underscore in the middle.
@@ -105,7 +99,7 @@ async fn works_with(etcd: &Target, expected: &[KeyValue], work: &Path) {
         "the keys differ after a compaction"
     );
     for kv in expected.iter().step_by(40) {
-        put(&client, str::from_utf8(&kv.key).unwrap(), 3 * LEAF_BYTES).await;
+        put_of_size(&client, str::from_utf8(&kv.key).unwrap(), 3 * LEAF_BYTES).await;
     }
     let written = compact(&client).await;
     assert_eq!(written.len(), expected.len());
@@ -122,7 +116,7 @@ async fn works_with(etcd: &Target, expected: &[KeyValue], work: &Path) {
         prev_kv: false,
     };
     client.delete_range(all).await.unwrap();
-    put(&client, "last", 1).await;
+    put_of_size(&client, "last", 1).await;
     assert_eq!(compact(&client).await.len(), 1);
 }
 
@@ -146,12 +140,12 @@ async fn etcd_works_with_backups_around_the_size_of_a_branch() {
     // A branch holds 123 leaves.
     for leaves in [1, 123, 124, 125, 247] {
         for number in written + 1..leaves {
-            put(&client, &format!("big{number:03}"), LEAF_BYTES).await;
+            put_of_size(&client, &format!("big{number:03}"), LEAF_BYTES).await;
         }
         // A compaction leaves little of the last leaf, so bbolt merges it with a sibling. It is full, so that the next
         // round begins with a new one.
-        put(&client, "k", LEAF_BYTES - 60).await;
-        put(&client, "k", 1).await;
+        put_of_size(&client, "k", LEAF_BYTES - 60).await;
+        put_of_size(&client, "k", 1).await;
         written = leaves;
         let backup = work.path().join(format!("{leaves}-leaves"));
         assert_eq!(save(&node, &backup), leaves);
@@ -179,7 +173,7 @@ async fn etcd_works_with_a_backup_whose_leaves_span_several_pages() {
     let client = client(&node);
     let keys: Vec<String> = (0..KEYS).map(|number| format!("k{number:04}")).collect();
     for keys in keys.chunks(64) {
-        futures::future::join_all(keys.iter().map(|key| put(&client, key, 2100))).await;
+        futures::future::join_all(keys.iter().map(|key| put_of_size(&client, key, 2100))).await;
     }
     let backup = work.path().join("backup");
     // No two of these values fit a page.
@@ -195,11 +189,7 @@ async fn an_old_backup_with_a_lone_child_is_restored_and_can_be_made_safe_for_et
     }
     let work = tempfile::tempdir().unwrap();
     let [old, new] = ["old", "new"].map(|name| work.path().join(name));
-    let file = Command::new("gzip")
-        .args(["-dc", LONE_CHILD])
-        .output()
-        .unwrap()
-        .stdout;
+    let file = Command::new("gzip").args(["-dc", LONE_CHILD]).run().stdout;
     let finding = invariants::check(&file).err().unwrap_or_default();
     assert!(finding.contains("fewer than two children"), "{finding}");
     fs::write(&old, file).unwrap();

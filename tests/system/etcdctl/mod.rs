@@ -13,6 +13,8 @@ use std::{ffi::OsStr, path::Path, process::Command};
 use quorate_oracle as oracle;
 use target::Target;
 
+use crate::harness::{Execute, QUORATE, quorate};
+
 /// The directory of the scripts.
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/etcdctl");
 
@@ -32,12 +34,11 @@ fn transcript_with(script: &str, target: &Target, variables: &[(&str, &OsStr)]) 
         .current_dir(SCRIPTS)
         .env("PATH", path)
         .env("WORK", work.path())
-        .env("QUORATE", env!("CARGO_BIN_EXE_quorate"))
+        .env("QUORATE", QUORATE)
         .env("ETCDCTL_API", "3")
         .env("ETCDCTL_ENDPOINTS", target.endpoint())
         .envs(variables.iter().copied())
-        .output()
-        .unwrap();
+        .run();
     let printed =
         String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
     mask::mask(&printed, &target.endpoint(), &work.path().display().to_string())
@@ -53,8 +54,7 @@ fn difference(dir: &Path, expected: &str, found: &str) -> Option<String> {
     let diff = Command::new("diff")
         .args(["-U3", "etcd", "quorate"])
         .current_dir(dir)
-        .output()
-        .unwrap();
+        .run();
     Some(String::from_utf8_lossy(&diff.stdout).into_owned())
 }
 
@@ -120,11 +120,10 @@ async fn backups_of_etcd_and_quorate_are_interchangeable() {
     };
     let [first, second, third] = ["first", "second", "third"].map(|name| work.path().join(name));
     let etcd = Target::etcd(1).await;
-    let status = Command::new(env!("CARGO_BIN_EXE_quorate"))
+    quorate()
         .args(["status", "--endpoints", &etcd.endpoint()])
-        .output()
-        .unwrap();
-    assert!(status.status.success(), "of etcd: {status:?}");
+        .run()
+        .assert_success();
     let etcd = fill(etcd).await;
     let expected = contents(etcd, &first).await;
     assert!(
@@ -141,7 +140,7 @@ async fn backups_of_etcd_and_quorate_are_interchangeable() {
     let status = |program: &Path, file: &Path| {
         let mut command = Command::new(program);
         command.args(["snapshot", "status", "-w", "simple"]).arg(file);
-        String::from_utf8(command.output().unwrap().stdout).unwrap()
+        String::from_utf8(command.run().stdout).unwrap()
     };
     for file in [&first, &second, &third] {
         let expected = status(&oracle::dir().join("etcdutl"), file);
@@ -149,7 +148,7 @@ async fn backups_of_etcd_and_quorate_are_interchangeable() {
             expected.contains(", 9, ") || expected.contains(", 10, "),
             "{expected}"
         );
-        let found = status(Path::new(env!("CARGO_BIN_EXE_quorate")), file);
+        let found = status(Path::new(QUORATE), file);
         // Later releases count only current keys, and add their version.
         let columns = if oracle::is_at_least(6) { 2 } else { usize::MAX };
         let compared = |line: &str| line.split(", ").take(columns).collect::<String>();
@@ -165,13 +164,12 @@ async fn only_a_complete_data_directory_of_etcd_is_restored() {
     }
     for is_killed in [false, true] {
         let etcd = Target::stopped_etcd(is_killed).await;
-        let restored = Command::new(env!("CARGO_BIN_EXE_quorate"))
+        let restored = quorate()
             .args(["snapshot", "restore"])
             .arg(&etcd.members[0].data_dir)
             .arg("--data-dir")
             .arg(etcd.dir().join("new"))
-            .output()
-            .unwrap();
+            .run();
         let said = String::from_utf8_lossy(&restored.stderr);
         assert_eq!(restored.status.success(), !is_killed, "{said}");
         assert_eq!(

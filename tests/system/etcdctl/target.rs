@@ -2,13 +2,10 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use quorate_oracle as oracle;
 
-use crate::harness::{Cluster, Launcher, Process, free_ports};
-
-const STOP_WITHIN: Duration = Duration::from_secs(60);
+use crate::harness::{Cluster, DEADLINE, Execute, Launcher, Process, free_ports, quorate};
 
 /// Users keep their passwords on the way from etcd to a node and back. The cost is low because etcdctl logs in for every
 /// command, and gives up after two seconds.
@@ -20,11 +17,6 @@ pub(crate) struct Target {
     _balancer: Option<Process>,
     // The last field, because its directory has the output of the balancer.
     _cluster: Cluster,
-}
-
-fn run(command: &mut Command) {
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{command:?}: {output:?}");
 }
 
 fn launcher(members: usize) -> Launcher {
@@ -45,11 +37,14 @@ impl Target {
             .start()
             .await;
         let put = ["put", "a", "1", "--endpoints", &etcd.endpoints()];
-        run(Command::new(oracle::dir().join("etcdctl")).args(put));
+        Command::new(oracle::dir().join("etcdctl"))
+            .args(put)
+            .run()
+            .assert_success();
         if is_killed {
             etcd.nodes[0].kill();
         } else {
-            etcd.nodes[0].terminate(STOP_WITHIN).await;
+            etcd.nodes[0].terminate(DEADLINE).await;
         }
         etcd
     }
@@ -58,25 +53,29 @@ impl Target {
     pub(crate) async fn etcd_from(backup: &Path) -> Target {
         let cluster = launcher(1).etcd().prepare();
         let member = &cluster.members[0];
-        run(Command::new(oracle::dir().join("etcdutl"))
+        Command::new(oracle::dir().join("etcdutl"))
             .args(["snapshot", "restore"])
             .arg(backup)
             .args(["--name", &member.name])
             .args(["--initial-advertise-peer-urls", &member.peer_url])
             .arg(format!("--initial-cluster={}={}", member.name, member.peer_url))
             .arg("--data-dir")
-            .arg(&member.data_dir));
+            .arg(&member.data_dir)
+            .run()
+            .assert_success();
         Target::start(cluster).await
     }
 
     /// Starts a node with the data of a backup.
     pub(crate) async fn node_from(backup: &Path) -> Target {
         let cluster = launcher(1).prepare();
-        run(Command::new(env!("CARGO_BIN_EXE_quorate"))
+        quorate()
             .args(["snapshot", "restore"])
             .arg(backup)
             .arg("--data-dir")
-            .arg(&cluster.members[0].data_dir));
+            .arg(&cluster.members[0].data_dir)
+            .run()
+            .assert_success();
         Target::start(cluster).await
     }
 
@@ -98,7 +97,7 @@ impl Target {
             // Under the load of `check`, a node that is not optimized can miss a check on a busy machine.
             "--check-timeout=60s".to_owned(),
         ];
-        let mut balancer = Process::start("balancer", cluster.dir(), args.into());
+        let mut balancer = Process::start("balancer", cluster.dir(), args);
         let endpoint = format!("http://127.0.0.1:{port}");
         balancer.until_ok(&format!("{endpoint}/readyz")).await;
         Target {

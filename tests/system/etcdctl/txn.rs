@@ -5,7 +5,7 @@
 
 use std::io::{Seek, Write};
 use std::path::PathBuf;
-use std::process::Output;
+use std::process::Command;
 
 use axum::http::{HeaderMap, HeaderValue, Response};
 use bytes::Bytes;
@@ -17,10 +17,9 @@ use quorate_oracle as oracle;
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use regex::Regex;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::process::Command;
 use tokio::sync::mpsc;
 
-use crate::harness::framed;
+use crate::harness::{Execute, Finished, QUORATE, framed};
 
 /// Characters that mean something to a shell, to Go, to JSON or to Unicode.
 const TEXT: &str = "abn07=-#$(){}[]:,<>!%`\"'\\é名🦀\u{a0}\u{85}\u{b}\u{2003}\u{3000}\u{200b}\u{201c}";
@@ -68,7 +67,7 @@ impl Programs {
         Programs { endpoint, requests }
     }
 
-    async fn run(&mut self, program: PathBuf, script: &str) -> Result<TxnRequest, Output> {
+    async fn run(&mut self, program: PathBuf, script: &str) -> Result<TxnRequest, Finished> {
         let mut input = tempfile::tempfile().unwrap();
         input.write_all(script.as_bytes()).unwrap();
         input.rewind().unwrap();
@@ -78,16 +77,16 @@ impl Programs {
             .args(["--endpoints", &self.endpoint])
             .env_clear()
             .stdin(input);
-        let output = command.output().await.unwrap();
+        let output = command.run_async().await;
         self.requests.try_recv().or(Err(output))
     }
 
-    async fn theirs(&mut self, script: &str) -> Result<TxnRequest, Output> {
+    async fn theirs(&mut self, script: &str) -> Result<TxnRequest, Finished> {
         self.run(oracle::dir().join("etcdctl"), script).await
     }
 
-    async fn ours(&mut self, script: &str) -> Result<TxnRequest, Output> {
-        self.run(env!("CARGO_BIN_EXE_quorate").into(), script).await
+    async fn ours(&mut self, script: &str) -> Result<TxnRequest, Finished> {
+        self.run(QUORATE.into(), script).await
     }
 
     /// Early releases of etcdctl 3.5 cut a word in single quotes at the wrong place, or panic.

@@ -1,9 +1,7 @@
 //! Restored, empty and foreign disks that must cost no write.
 
-use kv_proto::etcdserverpb::PutRequest;
-
-use super::rig::{MAJORITY_AGREES, Rig, WITHIN, in_manual};
-use crate::harness::{Launcher, eventually};
+use super::rig::{MAJORITY_AGREES, Rig, in_manual};
+use crate::harness::{DEADLINE, Launcher, eventually, put};
 
 #[tokio::test]
 async fn one_member_is_restored_as_in_the_manual() {
@@ -68,7 +66,7 @@ async fn older_disks_do_not_outvote_an_intact_member() {
     let url = rig.url(leader).to_owned();
     let client = rig.cluster.client_of([leader]);
     let mut is_alive = true;
-    eventually("the restored member catches up or exits", WITHIN, || {
+    eventually("the restored member catches up or exits", || {
         is_alive = rig.cluster.nodes[leader].is_alive();
         let has_exited = !is_alive;
         let status = client.status(&url);
@@ -136,13 +134,9 @@ async fn a_refounded_cluster_sends_the_survivor_no_snapshot() {
         rig.run(leader, &format!("quorate move-leader {id}")).await;
     }
     let client = rig.cluster.client_of([1, 2]);
-    eventually("purged logs", WITHIN, || async {
+    eventually("purged logs", || async {
         for _ in 0..20 {
-            let put = PutRequest {
-                key: "new".into(),
-                ..PutRequest::default()
-            };
-            client.put(put).await.map_err(|error| error.to_string())?;
+            put(&client, "new", "").await.map_err(|error| error.to_string())?;
         }
         for at in [1, 2] {
             let log = &rig.member(at).await["node"]["log"];
@@ -160,7 +154,7 @@ async fn a_refounded_cluster_sends_the_survivor_no_snapshot() {
 async fn a_survivor_with_join_keeps_its_data_beside_a_refounded_cluster() {
     let mut rig = refounded(Launcher::new(3).joining(2)).await;
     rig.cluster.nodes[0].start_again();
-    assert!(!rig.cluster.nodes[0].wait_for_exit(WITHIN).await.success());
+    assert!(!rig.cluster.nodes[0].wait_for_exit(DEADLINE).await.success());
     let log = rig.cluster.nodes[0].log_tail();
     assert!(
         log.contains("belongs to cluster") && log.contains("aside"),

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use kv_process::child::Signal;
 
-use super::rig::{MAJORITY_AGREES, Rig, WITHIN, command_in, in_manual};
-use crate::harness::{Launcher, eventually};
+use super::rig::{MAJORITY_AGREES, Rig, command_in, in_manual};
+use crate::harness::{DEADLINE, Launcher, eventually};
 
 /// Both sides begin with `a=0 b=0 c=0`, in the revisions 2 to 4.
 const COMMON_REVISION: i64 = 4;
@@ -58,7 +58,7 @@ impl Fork {
     async fn after_outage(rig: Rig) -> Fork {
         let mut fork = Fork::prepare(rig).await;
         // After a crash, it might not know that its last writes were committed, and report an earlier revision.
-        fork.rig.cluster.nodes[fork.intact].terminate(WITHIN).await;
+        fork.rig.cluster.nodes[fork.intact].terminate(DEADLINE).await;
         fork.diverge().await;
         fork.rig.cluster.nodes[fork.intact].start_again();
         fork
@@ -68,7 +68,7 @@ impl Fork {
     async fn status_at(&self, at: usize) -> String {
         let name = &self.rig.cluster.members[self.intact].name;
         let own_side = format!("- {name} at revision 7: 3 keys, 3 revisions since the fork");
-        let status = eventually("both sides of the fork", WITHIN, || async {
+        let status = eventually("both sides of the fork", || async {
             let status = self.rig.until_prints(at, "quorate status", &own_side).await;
             if status.starts_with(MAJORITY_AGREES) {
                 Ok(status)

@@ -2,19 +2,17 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Output, Stdio};
-use std::time::Duration;
+use std::process::{Command, Stdio};
 
 use kv_process::child::Signal;
 use serde_json::Value;
-use tokio::process::Command;
 
-use crate::harness::{Cluster, Launcher, Process, eventually, free_ports};
+use crate::harness::{
+    Cluster, DEADLINE, Execute, Finished, Launcher, Process, eventually, free_ports, quorate_dir,
+};
 
-pub(super) const WITHIN: Duration = Duration::from_secs(90);
 /// The beginning of the status of a fork, once all members have responded and the majority has a leader.
 pub(super) const MAJORITY_AGREES: &str = "Forked history: 2 of 3 voters agree; ";
-const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 const PAGE: &str = include_str!("../../../docs/operating/disks.md");
 
 /// The first command in backquotes that begins with `start`.
@@ -51,7 +49,7 @@ impl Rig {
     /// The leader, and then the followers.
     pub(super) async fn roles(&self) -> [usize; 3] {
         // Through the command line, because the harness's own client has no user.
-        let leader = eventually("a leader", WITHIN, || async {
+        let leader = eventually("a leader", || async {
             for at in 0..3 {
                 if self.member(at).await["role"] == "leader" {
                     return Ok(at);
@@ -68,8 +66,8 @@ impl Rig {
     }
 
     /// Runs a command line against the given endpoint, unless it names its own.
-    pub(super) async fn attempt(&self, endpoint: &str, line: &str) -> Output {
-        let programs = Path::new(QUORATE).parent().unwrap().display();
+    pub(super) async fn attempt(&self, endpoint: &str, line: &str) -> Finished {
+        let programs = quorate_dir().display();
         let mut shell = Command::new("sh");
         shell
             .args(["-c", line])
@@ -84,7 +82,7 @@ impl Rig {
         if !line.contains("--endpoints") {
             shell.env("ETCDCTL_ENDPOINTS", endpoint);
         }
-        shell.output().await.unwrap()
+        shell.run_async().await
     }
 
     /// Runs a command line that must succeed, and returns its output.
@@ -93,14 +91,12 @@ impl Rig {
     }
 
     async fn run_at(&self, endpoint: &str, line: &str) -> String {
-        let output = self.attempt(endpoint, line).await;
-        assert!(output.status.success(), "{line}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
+        self.attempt(endpoint, line).await.assert_success()
     }
 
     /// Repeats a command line until it succeeds with this text in its output, which it returns.
     pub(super) async fn until_prints(&self, at: usize, line: &str, text: &str) -> String {
-        eventually(&format!("{text:?} from {line}"), WITHIN, || async {
+        eventually(&format!("{text:?} from {line}"), || async {
             let output = self.attempt(self.url(at), line).await;
             let printed = String::from_utf8_lossy(&output.stdout).into_owned();
             let is_there = output.status.success() && printed.contains(text);
@@ -111,7 +107,7 @@ impl Rig {
 
     /// Repeats a command such as `endpoint status` until it shows a member. Its exit code is not 0 while that member has no leader.
     pub(super) async fn until_shows(&self, at: usize, line: &str) {
-        eventually(&format!("the member in {line}"), WITHIN, || async {
+        eventually(&format!("the member in {line}"), || async {
             let output = self.attempt(self.url(at), line).await;
             let is_shown = String::from_utf8_lossy(&output.stdout).contains(self.url(at));
             is_shown.then_some(()).ok_or_else(|| format!("{output:?}"))
@@ -152,7 +148,7 @@ impl Rig {
     /// Checks that the cluster is healthy, has three voters, and serves exactly these pairs.
     pub(super) async fn is_healthy_with(&mut self, pairs: &str) {
         self.all_have(pairs).await;
-        eventually("a healthy cluster", WITHIN, || async {
+        eventually("a healthy cluster", || async {
             let status = self.run(0, &in_manual("quorate status")).await;
             let is_healthy = status.starts_with("Reads and writes work. 3 voters: can lose 1 node")
                 && status.matches("| healthy").count() == 3
@@ -187,17 +183,17 @@ impl Rig {
             .arg("-a")
             .arg(dir)
             .arg(dir.with_extension("snapshot"))
-            .status()
+            .run_async()
             .await;
         self.cluster.nodes[at].signal(Signal::CONT);
-        assert!(copied.unwrap().success());
+        copied.assert_success();
     }
 
     /// Sends SIGSTOP, and waits until all threads have stopped.
     pub(super) async fn pause(&self, at: usize) {
         let node = &self.cluster.nodes[at];
         node.signal(Signal::STOP);
-        eventually("a stopped process", WITHIN, || async {
+        eventually("a stopped process", || async {
             let threads = fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap();
             let mut states = threads.filter_map(|it| fs::read_to_string(it.ok()?.path().join("stat")).ok());
             states.find(|state| !state.contains(") T ")).map_or(Ok(()), Err)
@@ -214,7 +210,7 @@ impl Rig {
     /// Stops a member if it runs, and renames its data directory. Returns the new path.
     pub(super) async fn move_aside(&mut self, at: usize) -> PathBuf {
         if self.cluster.nodes[at].is_alive() {
-            self.cluster.nodes[at].terminate(WITHIN).await;
+            self.cluster.nodes[at].terminate(DEADLINE).await;
         }
         let aside = self.data_dir(at).with_extension("old");
         fs::rename(self.data_dir(at), &aside).unwrap();
@@ -256,12 +252,8 @@ impl Rig {
             _ if word.ends_with(":12380") => format!("http://127.0.0.1:{}", port + 1),
             _ => word.to_owned(),
         };
-        let arguments = in_manual("quorate node")
-            .split(' ')
-            .skip(1)
-            .map(argument)
-            .collect();
-        let mut spare = Process::start("spare", dir, arguments);
+        let line = in_manual("quorate node");
+        let mut spare = Process::start("spare", dir, line.split(' ').skip(1).map(argument));
         spare.until_ok(&format!("http://127.0.0.1:{port}/readyz")).await;
         (spare, format!("127.0.0.1:{port}"))
     }
@@ -293,7 +285,7 @@ impl Rig {
     pub(super) async fn post(&self, at: usize, path: &str, body: &'static str) -> reqwest::Response {
         let http = reqwest::Client::builder()
             .no_proxy()
-            .timeout(WITHIN)
+            .timeout(DEADLINE)
             .build()
             .unwrap();
         let request = http.post(format!("{}/v3/{path}", self.url(at)));

@@ -8,12 +8,13 @@ use flate2::{Compression, write::GzEncoder};
 use zip::{ZipWriter, write::SimpleFileOptions};
 
 use super::capped::run;
+use crate::harness::Execute;
 
 const ETCDCTL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/etcdctl");
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
 
 fn output_of(program: &str, args: &[&str]) -> Vec<u8> {
-    let output = std::process::Command::new(program).args(args).output().unwrap();
+    let output = std::process::Command::new(program).args(args).run();
     assert!(output.status.success(), "{program}: {output:?}");
     output.stdout
 }

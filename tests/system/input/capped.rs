@@ -4,6 +4,8 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use crate::harness::QUORATE;
+
 /// How a command has ended.
 #[derive(Debug)]
 pub(super) struct Ended {
@@ -33,7 +35,7 @@ impl Ended {
 pub(super) fn command(dir: &Path, args: &[&str]) -> Command {
     let mut command = Command::new("bash");
     command.args(["-c", r#"ulimit -c 0 -d 614400 -f 65536 && exec "$0" "$@""#]);
-    command.arg(env!("CARGO_BIN_EXE_quorate")).args(args);
+    command.arg(QUORATE).args(args);
     // The stacks of threads count as memory.
     command.env("TOKIO_WORKER_THREADS", "2");
     command.current_dir(dir).env("TMPDIR", dir);

@@ -1,10 +1,8 @@
 //! The log in a directory of its own (`--wal-dir`).
 
-use std::{fs, path::Path, process::Command, time::Duration};
+use std::{fs, path::Path, process::Command};
 
-use crate::harness::{Process, eventually, free_ports};
-
-const WITHIN: Duration = Duration::from_secs(60);
+use crate::harness::{DEADLINE, Process, eventually, free_ports};
 
 /// A place for single nodes that are started one after the other.
 struct Machine {
@@ -38,7 +36,7 @@ impl Machine {
     async fn request(&self, method: reqwest::Method, value: &'static str) -> String {
         let http = reqwest::Client::builder().no_proxy().build().unwrap();
         let url = format!("http://127.0.0.1:{}/v1/kv/a", self.port);
-        eventually(&url, WITHIN, || async {
+        eventually(&url, || async {
             let response = http.request(method.clone(), &url).body(value).send().await;
             let response = response.and_then(reqwest::Response::error_for_status);
             Ok(response.map_err(|error| error.to_string())?.text().await.unwrap())
@@ -61,7 +59,7 @@ impl Machine {
 
     async fn refuses(&self, data_dir: &str, wal_dir: Option<&str>, why: &str) {
         let mut node = self.start(data_dir, wal_dir);
-        assert_eq!(node.wait_for_exit(WITHIN).await.code(), Some(1));
+        assert_eq!(node.wait_for_exit(DEADLINE).await.code(), Some(1));
         let log = node.log();
         assert!(log.lines().last().unwrap().contains(why), "{log}");
     }

@@ -3,17 +3,11 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    process::Command,
-    time::Duration,
 };
 
 use tempfile::TempDir;
 
-use crate::harness::{Process, eventually, free_ports};
-
-const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
-/// Timeout for a program to be ready or to end.
-const WITHIN: Duration = Duration::from_secs(60);
+use crate::harness::{DEADLINE, Execute, Process, QUORATE, eventually, free_ports, quorate};
 
 /// The working directory and the ports of a node.
 struct Machine {
@@ -78,18 +72,17 @@ impl Machine {
                 response.map(drop).map_err(|error| error.to_string())
             }
         };
-        eventually("the node", WITHIN, is_ready).await;
+        eventually("the node", is_ready).await;
     }
 
     /// What a client command that succeeds prints to standard output and error.
     fn command(&self, variables: &[(&str, &str)], arguments: &[&str]) -> (String, String) {
-        let output = Command::new(QUORATE)
+        let output = quorate()
             .env("ETCDCTL_ENDPOINTS", format!("\"{}, \"\r", self.client))
             .env("ETCDCTL_COMMAND_TIMEOUT", "60s\r")
             .envs(variables.iter().copied())
             .args(arguments)
-            .output()
-            .unwrap();
+            .run();
         assert!(output.status.success(), "{output:?}");
         let text = |bytes| String::from_utf8(bytes).unwrap();
         (text(output.stdout), text(output.stderr))
@@ -107,7 +100,7 @@ impl Machine {
 
 /// The log of a program that must reject its settings.
 async fn refusal(mut program: Process) -> String {
-    let status = program.wait_for_exit(WITHIN).await;
+    let status = program.wait_for_exit(DEADLINE).await;
     assert_eq!(status.code(), Some(2), "{}", program.log());
     program.log()
 }
@@ -323,12 +316,7 @@ async fn endless_and_deep_files_are_refused_with_little_memory() {
             "ulimit -d 600000; exec {QUORATE} node --config-file {}",
             file.display()
         );
-        let shell = Process::start_program(
-            Path::new("/bin/sh"),
-            "node",
-            dir.path(),
-            vec!["-c".into(), script],
-        );
+        let shell = Process::shell("node", dir.path(), &script);
         let log = refusal(shell).await;
         assert!(log.contains(expected), "{log}");
     }
@@ -352,7 +340,7 @@ async fn a_balancer_takes_the_same_forms() {
     let variables: Vec<_> = variables.iter().map(String::as_str).chain(others).collect();
     let balancer = machine.start(&variables, &["balancer"]);
     // It only listens there with --web-routes.
-    eventually("the HTTP port", WITHIN, || async {
+    eventually("the HTTP port", || async {
         let response = reqwest::get(format!("http://127.0.0.1:{}/", port + 1)).await;
         response.map_err(|error| format!("{error}: {}", balancer.log()))
     })

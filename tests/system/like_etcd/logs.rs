@@ -1,6 +1,6 @@
 //! The form of a server's log, where it goes, and its limit.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, path::Path};
 
 use serde_json::Value;
 use tokio::{
@@ -8,20 +8,16 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::harness::{Process, eventually, free_ports};
-
-const WITHIN: Duration = Duration::from_secs(60);
+use crate::harness::{DEADLINE, Process, QUORATE, eventually, free_ports};
 
 /// Starts a node that serves clients over TLS on this port, and members on the next.
 fn node(dir: &Path, port: u16, flags: &str) -> Process {
     let script = format!(
-        "cd {} && ETCD_ON_K8S=yes exec {} node --data-dir data --auto-tls --listen-client-urls https://127.0.0.1:{port} \
+        "ETCD_ON_K8S=yes exec {QUORATE} node --data-dir data --auto-tls --listen-client-urls https://127.0.0.1:{port} \
          --listen-peer-urls http://127.0.0.1:{} {flags}",
-        dir.display(),
-        env!("CARGO_BIN_EXE_quorate"),
         port + 1
     );
-    Process::start_program(Path::new("/bin/sh"), "node", dir, vec!["-c".to_owned(), script])
+    Process::shell("node", dir, &script)
 }
 
 /// Speaks HTTP to a port that expects TLS, until it closes the connection.
@@ -31,7 +27,7 @@ async fn fail_a_handshake(port: u16) {
             .await
             .map_err(|error| error.to_string())
     };
-    let mut stream = eventually("the port", WITHIN, connect).await;
+    let mut stream = eventually("the port", connect).await;
     stream.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     // It may be reset.
     let _ = stream.read_to_end(&mut Vec::new()).await;
@@ -64,7 +60,7 @@ async fn json_lines_go_to_all_outputs() {
     let flags = "--log-format json --log-outputs stdout,etcd.log --discovery-password secret";
     let mut node = node(dir.path(), port, flags);
     fail_a_handshake(port).await;
-    assert!(node.terminate(WITHIN).await.success());
+    assert!(node.terminate(DEADLINE).await.success());
     let sorted = |log: &str| {
         let mut lines: Vec<String> = log.lines().map(str::to_owned).collect();
         lines.sort();
@@ -98,7 +94,7 @@ async fn an_unusable_output_and_the_reason_for_an_exit_are_logged() {
         port,
         "--logger zap --log-outputs missing/etcd.log --force-new-cluster",
     );
-    assert_eq!(node.wait_for_exit(WITHIN).await.code(), Some(2));
+    assert_eq!(node.wait_for_exit(DEADLINE).await.code(), Some(2));
     let lines = objects(&node.log());
     let first = &lines[0];
     let last = lines.last().unwrap();
@@ -124,7 +120,7 @@ async fn strangers_cannot_flood_the_log() {
     for _ in 0..100 {
         fail_a_handshake(port).await;
     }
-    assert!(node.terminate(WITHIN).await.success());
+    assert!(node.terminate(DEADLINE).await.success());
     let log = node.log();
     assert!(
         log.contains("it is suppressed for the rest of this minute"),

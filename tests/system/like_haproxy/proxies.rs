@@ -3,18 +3,15 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use kv_proto::etcdserverpb::PutRequest;
 use quorate_needs::Need;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 
-use crate::harness::{Process, eventually, free_ports, peers, single_node};
+use crate::harness::{DEADLINE, Process, eventually, free_ports, peers, put, single_node};
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/like_haproxy");
-const READY_WITHIN: Duration = Duration::from_secs(60);
 
 /// HAProxy only tells a server about the client if it is asked to.
 const HAPROXY: &str = "
@@ -107,12 +104,9 @@ impl<'a> Proxies<'a> {
             writeln!(config, "  server s{port} 127.0.0.1:{port} {options}").unwrap();
             let value =
                 json!({"address": format!("http://127.0.0.1:{port}"), "path": path, "protocol": protocol});
-            let put = PutRequest {
-                key: format!("services/app/{port}").into(),
-                value: value.to_string().into(),
-                ..PutRequest::default()
-            };
-            client.put(put).await.unwrap();
+            put(&client, format!("services/app/{port}"), value.to_string())
+                .await
+                .unwrap();
         }
         let file = dir.join("haproxy.cfg");
         std::fs::write(&file, config).unwrap();
@@ -153,7 +147,7 @@ impl<'a> Proxies<'a> {
         let mut run = self
             .stage
             .python(&format!("{client}-{port}"), &format!("{client} {port}"));
-        assert!(run.wait_for_exit(READY_WITHIN * 4).await.success());
+        assert!(run.wait_for_exit(DEADLINE * 2).await.success());
         // gRPC's library may log before it.
         let log = run.log();
         serde_json::from_str(log.lines().rfind(|line| line.starts_with('{')).unwrap()).unwrap()
@@ -162,8 +156,8 @@ impl<'a> Proxies<'a> {
 
 /// Its ports for HTTP, for stats and for clients of the store begin at `port`.
 fn start_balancer(dir: &Path, node: &str, port: u16) -> Process {
-    let args = vec![
-        "balancer".into(),
+    let args = [
+        "balancer".to_owned(),
         "--web-routes".into(),
         format!("--seed={node}"),
         format!("--listen-http=127.0.0.1:{port}"),
@@ -177,7 +171,7 @@ fn start_balancer(dir: &Path, node: &str, port: u16) -> Process {
 }
 
 async fn listens(port: u16) {
-    eventually("a server that listens", READY_WITHIN, || async {
+    eventually("a server that listens", || async {
         let connected = TcpStream::connect(("127.0.0.1", port)).await;
         connected.map(drop).map_err(|error| error.to_string())
     })
@@ -186,7 +180,7 @@ async fn listens(port: u16) {
 
 /// Waits until the balancer with this port for stats considers all servers healthy.
 async fn uses(stats: u16, servers: &[u16]) {
-    eventually("healthy servers", READY_WITHIN, || async {
+    eventually("healthy servers", || async {
         let response = reqwest::get(format!("http://127.0.0.1:{stats}/metrics")).await;
         let metrics = response.map_err(|error| error.to_string())?.text().await.unwrap();
         let is_up = |port: &u16| {

@@ -12,8 +12,8 @@ use kv_proto::etcdserverpb::{
 };
 use tokio::{net::TcpStream, time::timeout};
 
-use super::{RANGE, is_served, put};
-use crate::harness::{Attacker, Cluster, Launcher, eventually, framed};
+use super::{RANGE, is_served, put_of_size};
+use crate::harness::{Attacker, Cluster, Launcher, eventually_within, framed};
 
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const WAITING: &str = "quorate_requests_waiting_for_memory";
@@ -22,7 +22,8 @@ const MEMORY: usize = 2_000_000;
 const VALUE_BYTES: usize = 800_000;
 const VALUES: usize = 3;
 const LIST_BYTES: usize = VALUES * VALUE_BYTES;
-const PATIENCE: Duration = Duration::from_secs(60);
+/// No longer than the node's `--request-timeout`, which would end a stuck read and so hide it.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node with little memory for reads.
 struct Node {
@@ -39,9 +40,9 @@ impl Node {
             .start()
             .await;
         let mut config = Config::new(cluster.urls());
-        config.request_timeout = PATIENCE;
+        config.request_timeout = REQUEST_TIMEOUT;
         let client = Client::new(config).unwrap();
-        client.put(put("first", 1)).await.unwrap();
+        client.put(put_of_size("first", 1)).await.unwrap();
         let node = Node {
             address: cluster.addresses(),
             client,
@@ -53,7 +54,7 @@ impl Node {
 
     async fn fill(&self) {
         for number in 0..VALUES {
-            let value = put(&format!("big/{number}"), VALUE_BYTES);
+            let value = put_of_size(&format!("big/{number}"), VALUE_BYTES);
             self.client.put(value).await.unwrap();
         }
     }
@@ -84,7 +85,7 @@ impl Node {
     }
 
     async fn until_waiting(&self, what: &str, holds: impl Fn(f64) -> bool) {
-        eventually(what, PATIENCE, || async {
+        eventually_within(what, REQUEST_TIMEOUT, || async {
             let waiting = self.metric(WAITING).await;
             holds(waiting).then_some(()).ok_or(format!("{waiting} wait"))
         })
@@ -135,7 +136,10 @@ impl Read {
         let mut connection = connection.clone().ready().await.unwrap();
         let (response, mut upload) = connection.send_request(request.body(()).unwrap(), false).unwrap();
         upload.send_data(self.body.clone(), true).unwrap();
-        let response = timeout(PATIENCE, response).await.expect(self.path).unwrap();
+        let response = timeout(REQUEST_TIMEOUT, response)
+            .await
+            .expect(self.path)
+            .unwrap();
         let has_failed = response.status() != 200 || response.headers().contains_key("grpc-status");
         assert!(!has_failed, "{}: {response:?}", self.path);
         response.into_body()
@@ -195,7 +199,7 @@ async fn takes_the_place_of_an_unread_one(read: Read, window_bytes: u32) {
     }
     read.succeeds(&node).await;
     let ends = unread.into_iter().map(|body| Box::pin(reset_of(body)));
-    let (reason, ..) = timeout(PATIENCE, select_all(ends)).await.expect(read.path);
+    let (reason, ..) = timeout(REQUEST_TIMEOUT, select_all(ends)).await.expect(read.path);
     assert_eq!(reason, Some(Reason::CANCEL), "{}", read.path);
 }
 
@@ -226,7 +230,10 @@ async fn every_kind_of_large_read_waits_for_memory_and_gives_way_when_unread() {
         (
             Read::grpc(
                 TXN,
-                &txn(vec![Op::RequestPut(put("other", 1)), Op::RequestRange(list())]),
+                &txn(vec![
+                    Op::RequestPut(put_of_size("other", 1)),
+                    Op::RequestRange(list()),
+                ]),
             ),
             1000,
         ),

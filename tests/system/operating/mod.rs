@@ -4,15 +4,14 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Command;
 use std::time::Duration;
 
 use quorate_needs::Need;
 
-use crate::harness::{Process, free_ports};
+use crate::harness::{Execute, Process, QUORATE, free_ports, quorate_dir};
 
 const REPOSITORY: &str = env!("CARGO_MANIFEST_DIR");
-const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 const RUNBOOKS: &str = "docs/operating/runbooks.md";
 const DONE_WITHIN: Duration = Duration::from_secs(300);
 
@@ -24,21 +23,13 @@ fn is_installed(program: &'static str, version: &str) -> bool {
     need.is_met(Command::new(program).arg(version).output().is_ok())
 }
 
-fn run(dir: &Path, program: &str, args: &[&str]) -> Output {
-    Command::new(program)
-        .args(args)
-        .current_dir(dir)
-        .output()
-        .unwrap()
-}
-
 #[tokio::test]
 async fn three_servers_are_set_up_as_the_manual_says() {
     if !is_installed("openssl", "version") || !is_installed("curl", "--version") {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let programs = Path::new(QUORATE).parent().unwrap();
+    let programs = quorate_dir();
     let args = vec![
         format!("--chdir={}", dir.path().display()),
         format!("PATH={}:{}", programs.display(), std::env::var("PATH").unwrap()),
@@ -64,14 +55,13 @@ fn openssl_finds_the_certificate_and_key_of_each_user_in_the_file_for_browsers()
     let dir = temporary.path();
     let read = |name: String| fs::read_to_string(dir.join(name)).unwrap();
     let users = ["root", "j.doe", "Zoë 🦀"];
-    let created = run(dir, QUORATE, &["certs", ".", "--user", &users.join(",")]);
-    assert!(created.status.success(), "{created:?}");
+    let run = |program: &str, args: &[&str]| Command::new(program).args(args).current_dir(dir).run();
+    run(QUORATE, &["certs", ".", "--user", &users.join(",")]).assert_success();
     // As in a directory of an earlier release.
     for extension in ["p12", "password"] {
         fs::remove_file(dir.join(format!("user-j.doe.{extension}"))).unwrap();
     }
-    let renewed = run(dir, QUORATE, &["certs", "."]);
-    assert!(renewed.status.success(), "{renewed:?}");
+    let renewed = run(QUORATE, &["certs", "."]).assert_success();
 
     for user in users {
         let file = format!("user-{user}.p12");
@@ -80,23 +70,16 @@ fn openssl_finds_the_certificate_and_key_of_each_user_in_the_file_for_browsers()
             let mode = fs::metadata(dir.join(secret)).unwrap().permissions().mode();
             assert_eq!(mode & 0o077, 0, "{secret}");
         }
-        let open = |with: &str| {
-            run(
-                dir,
-                "openssl",
-                &["pkcs12", "-nodes", "-in", &file, "-passin", with],
-            )
-        };
+        let open = |with: &str| run("openssl", &["pkcs12", "-nodes", "-in", &file, "-passin", with]);
         assert!(!open("pass:").status.success());
         let opened = open(&format!("file:{password}"));
         assert!(opened.status.success(), "{opened:?}");
         let contents = String::from_utf8_lossy(&opened.stdout);
         assert!(contents.contains(&read(format!("user-{user}.pem"))), "{contents}");
         // OpenSSL encodes a key in its own way.
-        let key = run(dir, "openssl", &["pkey", "-in", &format!("user-{user}-key.pem")]);
-        assert!(key.status.success(), "{key:?}");
-        assert!(contents.contains(&*String::from_utf8_lossy(&key.stdout)));
-        assert!(!String::from_utf8_lossy(&renewed.stdout).contains(read(password).trim()));
+        let key = run("openssl", &["pkey", "-in", &format!("user-{user}-key.pem")]).assert_success();
+        assert!(contents.contains(&key));
+        assert!(!renewed.contains(read(password).trim()));
     }
 }
 

@@ -14,11 +14,10 @@ use quorate_needs::Need;
 use quorate_oracle as oracle;
 use tempfile::TempDir;
 
-use crate::harness::{Process, free_ports};
+use crate::harness::{Process, QUORATE, free_ports};
 
 /// The directory of the scripts.
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/procedures");
-const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 /// `lib.sh` has five machines with three ports each.
 const PORTS: u16 = 15;
 /// Timeout for a whole procedure. Its steps have shorter ones, which say what they waited for.

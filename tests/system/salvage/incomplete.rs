@@ -6,8 +6,8 @@ use kv_client::{Client, Config};
 use kv_core::{Copied, KeyValue, Record, Revision, Source, StandbyChange};
 use serde_json::Value;
 
-use super::{Rig, WITHIN};
-use crate::harness::{Fault, FaultyDisk, Point, Process, eventually, free_ports};
+use super::Rig;
+use crate::harness::{DEADLINE, Fault, FaultyDisk, Point, Process, eventually, free_ports};
 
 const SCHEDULE: &str = "--backup-interval 1s --backup-keep 1 --backup-dir";
 
@@ -42,7 +42,7 @@ impl Rig {
             &format!("node --data-dir {{dir}}/{data} {listen} {flags}"),
         );
         node.start_again();
-        assert!(!node.wait_for_exit(WITHIN).await.success());
+        assert!(!node.wait_for_exit(DEADLINE).await.success());
         assert!(
             node.log().contains("contains an unfinished restore"),
             "{}",
@@ -81,7 +81,7 @@ impl Rig {
 
     /// Waits until these are the scheduled backups, given as what follows the cluster ID in their names.
     async fn until_backups(&self, expected: &[&str]) {
-        eventually("the scheduled backups", WITHIN, || async {
+        eventually("the scheduled backups", || async {
             let names = self.names("backups");
             let stems = names
                 .iter()
@@ -111,7 +111,7 @@ async fn survives_every_interruption(rig: &Rig, words: &str) {
             let disk = FaultyDisk::of(&mut command, &rig.path("new"));
             disk.fail_at(&Point::new(fault, "*", "*", nth));
             command.start_again();
-            let status = command.wait_for_exit(WITHIN).await;
+            let status = command.wait_for_exit(DEADLINE).await;
             let Some(hit) = disk.hit() else {
                 assert!(status.success(), "{}", command.log());
                 break;
@@ -186,7 +186,7 @@ async fn every_reader_of_a_partial_backup_says_so() {
     let rig = Rig::new();
     let mut node = rig.start("data", "").await;
     rig.run("put a 1");
-    node.terminate(WITHIN).await;
+    node.terminate(DEADLINE).await;
     rig.salvage("data", 0);
     assert_eq!(rig.status_of("out.db")["incomplete"], Value::Null);
 
@@ -225,11 +225,11 @@ async fn the_target_of_an_unfinished_migration_does_not_pass_for_complete() {
         })
     };
     let mut config = Config::new([rig.client.clone()]);
-    config.request_timeout = WITHIN;
+    config.request_timeout = DEADLINE;
     let client = Client::new(config).unwrap();
     // These changes have no effect the second time.
     let send = async |change: StandbyChange| {
-        eventually("the change is applied", WITHIN, || async {
+        eventually("the change is applied", || async {
             let sent = client.change_standby(change.to_bytes().unwrap().into()).await;
             sent.map(drop).map_err(|error| error.to_string())
         })
@@ -291,7 +291,7 @@ async fn a_cluster_whose_disk_was_put_back_keeps_the_backup_of_its_lost_writes()
         fs::create_dir(rig.path("backups")).unwrap();
         let mut node = rig.start("data", "").await;
         rig.run("put a 1");
-        node.terminate(WITHIN).await;
+        node.terminate(DEADLINE).await;
         let copied = Command::new("cp")
             .args(["-a", "data", "image"])
             .current_dir(&rig.dir)
@@ -307,13 +307,9 @@ async fn a_cluster_whose_disk_was_put_back_keeps_the_backup_of_its_lost_writes()
         rig.rename("image", "data");
         let mut node = rig.start("data", "").await;
         (0..writes_unseen).for_each(|_| drop(rig.run("put a 2")));
-        node.terminate(WITHIN).await;
+        node.terminate(DEADLINE).await;
         let node = rig.start_with_schedule().await;
-        eventually("the backup is preserved", WITHIN, || async {
-            let log = node.log();
-            log.contains("so they are never deleted").then_some(()).ok_or(log)
-        })
-        .await;
+        node.until_logged("so they are never deleted").await;
         (writes_unseen..3).for_each(|_| drop(rig.run("put a 2")));
         rig.until_backups(&["3", "5"]).await;
         assert_eq!(rig.status_of(&rig.scheduled("3.db")), lost);

@@ -2,8 +2,8 @@
 
 use kv_proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
 
-use super::{WITHIN, delete_and_compact, has_fit, put, until_writable};
-use crate::harness::{Cluster, Launcher, eventually};
+use super::{delete_and_compact, has_fit, until_writable};
+use crate::harness::{Cluster, Launcher, eventually, put_request};
 
 const QUOTA: usize = 1 << 20;
 /// What the quota counts for a revision.
@@ -19,7 +19,7 @@ fn quota_flag() -> [String; 1] {
 async fn write(cluster: &Cluster, keys: usize, value_bytes: usize, limit: usize) -> usize {
     let client = cluster.client_of(cluster.running());
     let op = |number| RequestOp {
-        request: Some(Request::RequestPut(put(
+        request: Some(Request::RequestPut(put_request(
             format!("/k/{:05}", number % keys),
             vec![b'1'; value_bytes],
         ))),
@@ -39,7 +39,7 @@ async fn write(cluster: &Cluster, keys: usize, value_bytes: usize, limit: usize)
 /// Waits until the status of each running node shows this part of the quota in use, or up to a tenth more.
 async fn until_all_use(cluster: &Cluster, percent: i64) {
     for node in cluster.running() {
-        eventually("the use of the quota", WITHIN, || async {
+        eventually("the use of the quota", || async {
             let status = cluster.client().status(&cluster.members[node].client_url).await;
             let status = status.map_err(|error| error.to_string())?;
             let used = status.db_size_in_use * 100 / status.db_size_quota;
@@ -59,7 +59,7 @@ fn identity(cluster: &Cluster, node: usize) -> serde_json::Map<String, serde_jso
 
 async fn until_allowance_is_saved(cluster: &Cluster, is_expected: fn(u64) -> bool) {
     for node in cluster.running() {
-        eventually("the saved allowance", WITHIN, || async {
+        eventually("the saved allowance", || async {
             let saved = identity(cluster, node)
                 .get("quota_allowance")
                 .and_then(|bytes| bytes.as_u64());
@@ -124,7 +124,7 @@ async fn an_older_store_gets_its_allowance_once() {
     cluster.start_all();
     cluster.ready().await;
     let joined = identity(&cluster, 1)["node_id"].as_u64().unwrap();
-    eventually("a new member leads", WITHIN, || async {
+    eventually("a new member leads", || async {
         cluster
             .client()
             .make_leader(joined)

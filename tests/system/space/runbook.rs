@@ -1,7 +1,7 @@
 //! Follows the runbook QuorateOutOfSpace on disks that are really full.
 
-use super::{WITHIN, delete_and_compact, has_fit, put, quorate, small_disks::SmallDisks, until_writable};
-use crate::harness::{Cluster, Launcher, eventually};
+use super::{delete_and_compact, has_fit, run_client, small_disks::SmallDisks, until_writable};
+use crate::harness::{Cluster, DEADLINE, Launcher, eventually, put_request};
 
 /// The 192 MiB below which writes are rejected, two segments of the log, and a few for the store.
 const DISK_MIB: u64 = 230;
@@ -19,9 +19,9 @@ async fn write(cluster: &Cluster, limit: usize) -> usize {
     let client = cluster.client();
     for number in 0..limit {
         let prefix = if number % 8 == 0 { "kept" } else { "old" };
-        let mut value = vec![0; VALUE_BYTES];
+        let mut value = vec![0_u8; VALUE_BYTES];
         rand::fill(&mut value[..]);
-        if !has_fit(client.put(put(format!("{prefix}/{number}"), value)).await) {
+        if !has_fit(client.put(put_request(format!("{prefix}/{number}"), value)).await) {
             return number.div_ceil(8);
         }
     }
@@ -35,20 +35,20 @@ async fn diagnose(cluster: &Cluster) {
         ("status", "is nearly full"),
         ("alarm list", "NOSPACE"),
     ] {
-        eventually(line, WITHIN, || async {
-            let (Ok(said) | Err(said)) = quorate(cluster, line).await;
+        eventually(line, || async {
+            let (Ok(said) | Err(said)) = run_client(cluster, line).await;
             said.contains(expected).then_some(()).ok_or(said)
         })
         .await;
     }
     for line in ["endpoint status", "top --once"] {
-        quorate(cluster, line).await.unwrap();
+        run_client(cluster, line).await.unwrap();
     }
 }
 
 /// Stops the first node in order, and kills the others.
 async fn restart(cluster: &mut Cluster) {
-    cluster.nodes[0].terminate(WITHIN).await;
+    cluster.nodes[0].terminate(DEADLINE).await;
     cluster.nodes[1..].iter_mut().for_each(|node| node.kill());
     cluster.start_all();
     cluster.ready().await;
@@ -56,7 +56,7 @@ async fn restart(cluster: &mut Cluster) {
 }
 
 async fn until_stores_are_below(cluster: &Cluster, bytes: usize) {
-    eventually("smaller stores", WITHIN, || async {
+    eventually("smaller stores", || async {
         let report = cluster
             .client()
             .cluster()
@@ -95,13 +95,13 @@ async fn follow_the_runbook(nodes: usize, filler: Filler) {
     diagnose(&cluster).await;
 
     // The other program has been stopped: it would take the reserve, which these steps release.
-    quorate(&cluster, "snapshot save backup.db").await.unwrap();
+    run_client(&cluster, "snapshot save backup.db").await.unwrap();
     delete_and_compact(&cluster, "old/").await;
-    quorate(&cluster, "defrag --cluster").await.unwrap();
+    run_client(&cluster, "defrag --cluster").await.unwrap();
     until_stores_are_below(&cluster, kept * VALUE_BYTES + (2 << 20)).await;
     if filler == Filler::OtherProgram {
         // The runbook does not need it, but scripts for etcd do this.
-        quorate(&cluster, "alarm disarm").await.unwrap();
+        run_client(&cluster, "alarm disarm").await.unwrap();
         disks.free();
     }
     until_writable(&cluster.client()).await;
@@ -123,16 +123,16 @@ async fn a_defragmentation_without_room_names_the_cause() {
     cluster.ready().await;
     assert_eq!(write(&cluster, 16).await, 2);
     disks.take_reserves();
-    quorate(&cluster, "del old/ --prefix").await.unwrap();
-    quorate(&cluster, "compact 18").await.unwrap();
-    let said = quorate(&cluster, "defrag").await.unwrap_err();
+    run_client(&cluster, "del old/ --prefix").await.unwrap();
+    run_client(&cluster, "compact 18").await.unwrap();
+    let said = run_client(&cluster, "defrag").await.unwrap_err();
     assert!(
         said.contains("quorate: no space left on the disk of this node"),
         "{said}"
     );
 
     disks.free();
-    eventually("a defragmentation", WITHIN, || quorate(&cluster, "defrag")).await;
+    eventually("a defragmentation", || run_client(&cluster, "defrag")).await;
     assert_eq!(cluster.keys_on(0, "kept/").await.len(), 2);
 }
 

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::fields;
 use super::servers::{Node, WITH_ARCHIVE, free_address};
+use crate::harness::DEADLINE;
 
 /// Commands, each with its arguments. They run in this order, and each finds what the previous ones have left.
 type Commands<'a> = &'a [(&'a str, &'a str)];
@@ -146,7 +147,7 @@ impl Observer {
 
     /// Ends the node.
     async fn salvage(&mut self) {
-        self.node.server.process.terminate(super::WITHIN).await;
+        self.node.server.process.terminate(DEADLINE).await;
         let run = self.node.client("salvage data --to salvaged.db -w json");
         self.entries.extend(fields::of("salvage", &run.json().await));
     }

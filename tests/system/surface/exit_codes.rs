@@ -9,9 +9,9 @@ use http::Response;
 use quorate_surface::{Entries, Kind, check};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::WITHIN;
 use super::program::{self, Run};
 use super::servers::{Node, WITH_ARCHIVE, free_address};
+use crate::harness::DEADLINE;
 
 /// Cases, each with a command line. `{node}` is the address of a node, `{nobody}` one that refuses connections, and `{late}`
 /// that of a server whose requests time out. `{archive}` and `{standby}` belong to the node.
@@ -216,7 +216,7 @@ async fn exit_codes_remain() {
     }
     entries.insert(entry("standby promote: done", standby.client("standby promote")).await);
     entries.insert(entry("put: on a fenced primary", node.client("put a 1")).await);
-    let status = node.server.process.terminate(WITHIN).await;
+    let status = node.server.process.terminate(DEADLINE).await;
     entries.insert(format!("node: SIGTERM -> {}", status.code().unwrap_or(-1)));
     entries.insert(entry("salvage: whole", node.client("salvage data --to whole.db")).await);
     fs::remove_dir_all(node.dir().join("data/wal")).unwrap();

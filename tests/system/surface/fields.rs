@@ -3,7 +3,6 @@
 use quorate_surface::Entries;
 use serde_json::Value;
 
-use super::WITHIN;
 use crate::harness::eventually;
 
 /// Objects whose keys are data: the addresses of backends, the errors that a benchmark has met, and the IDs of members.
@@ -48,7 +47,7 @@ pub(super) async fn once_there(
     awaited: &[&str],
     ask: impl AsyncFn() -> Result<Value, String>,
 ) -> Entries {
-    eventually(source, WITHIN, || async {
+    eventually(source, || async {
         let entries = of(source, &ask().await?);
         let is_missing = |field: &&&str| !entries.contains(&format!("{source} {field}"));
         match awaited.iter().find(is_missing) {

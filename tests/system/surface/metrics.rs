@@ -3,7 +3,6 @@
 use quorate_surface::{Entries, Kind, check};
 use regex::Regex;
 
-use super::WITHIN;
 use super::servers::{Node, Server};
 use crate::harness::eventually;
 
@@ -73,7 +72,7 @@ fn check_reference(page: &str) {
 /// The metrics of a server, once it has the awaited ones.
 async fn once_there(server: &Server, awaited: &[&str]) -> Entries {
     let name = &server.process.name;
-    let page = eventually(&format!("the metrics of the {name}"), WITHIN, || async {
+    let page = eventually(&format!("the metrics of the {name}"), || async {
         let page = server.text("/metrics").await?;
         // Cheaper than parsing a thousand lines each time.
         match awaited.iter().find(|metric| !page.contains(**metric)) {

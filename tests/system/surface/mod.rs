@@ -15,8 +15,3 @@ mod routes;
 mod rpc;
 mod servers;
 mod variables;
-
-use std::time::Duration;
-
-/// Timeout for everything. Nothing here is about speed, and the machine may be overloaded.
-const WITHIN: Duration = Duration::from_secs(120);

@@ -8,12 +8,12 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use super::WITHIN;
+use crate::harness::{DEADLINE, QUORATE};
 
 /// The program of this build or, to write the listing of a release, another one.
 pub(super) fn path() -> PathBuf {
     let other = std::env::var_os("QUORATE_SURFACE_PROGRAM");
-    other.map_or(env!("CARGO_BIN_EXE_quorate").into(), PathBuf::from)
+    other.map_or(QUORATE.into(), PathBuf::from)
 }
 
 /// One run of the program.
@@ -60,7 +60,7 @@ impl Run {
     /// Waits until it has ended.
     pub(super) async fn output(mut self) -> Output {
         self.command.stderr(Stdio::piped());
-        let ended = timeout(WITHIN, self.start().await.wait_with_output()).await;
+        let ended = timeout(DEADLINE, self.start().await.wait_with_output()).await;
         let output = ended.unwrap_or_else(|_| panic!("does not end: {:?}", self.command.as_std()));
         output.unwrap()
     }
@@ -99,7 +99,7 @@ impl Run {
             }
             false
         };
-        let is_found = timeout(WITHIN, search).await.unwrap_or(false);
+        let is_found = timeout(DEADLINE, search).await.unwrap_or(false);
         child.kill().await.unwrap();
         is_found
     }
@@ -109,7 +109,7 @@ impl Run {
         let mut child = self.start().await;
         let mut stdout = BufReader::new(child.stdout.as_mut().unwrap());
         let mut line = String::new();
-        let read = timeout(WITHIN, stdout.read_line(&mut line)).await;
+        let read = timeout(DEADLINE, stdout.read_line(&mut line)).await;
         let json = read.ok().and_then(|_| serde_json::from_str(&line).ok());
         (
             json.unwrap_or_else(|| panic!("prints no JSON: {:?}\n{line}", self.command.as_std())),

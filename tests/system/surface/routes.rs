@@ -5,7 +5,7 @@ use reqwest::{Response, StatusCode, header};
 use serde_json::Value;
 
 use super::servers::{Node, Server};
-use super::{WITHIN, fields, rpc};
+use super::{fields, rpc};
 use crate::harness::eventually;
 
 /// Requests, each as method, target and body. They are sent in this order. `{name}` stands for this field of an earlier
@@ -247,7 +247,7 @@ async fn send(server: &Server, method: &str, target: &str, headers: &str, body: 
     } else {
         "application/x-www-form-urlencoded"
     };
-    eventually(target, WITHIN, || async {
+    eventually(target, || async {
         let mut request = server.http.request(method.parse().unwrap(), server.url(target));
         for (name, value) in headers.lines().filter_map(|line| line.split_once(": ")) {
             request = request.header(name, value);

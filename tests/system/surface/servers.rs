@@ -6,9 +6,8 @@ use reqwest::{Client, Response, redirect::Policy};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::WITHIN;
 use super::program::{self, Run};
-use crate::harness::{Process, eventually, free_ports};
+use crate::harness::{DEADLINE, Process, eventually, free_ports};
 
 /// An address at which nothing listens yet.
 pub(super) fn free_address() -> String {
@@ -32,11 +31,11 @@ impl Server {
         let http = Client::builder().no_proxy().redirect(Policy::none());
         let mut server = Server {
             process: Process::start_program(&program::path(), &words[0].clone(), dir, words),
-            http: http.timeout(WITHIN).build().unwrap(),
+            http: http.timeout(DEADLINE).build().unwrap(),
             address,
         };
         let url = server.url("/readyz?exclude=standby");
-        eventually(&url, WITHIN, || {
+        eventually(&url, || {
             server.process.check();
             let response = server.http.get(&url).send();
             async { success(response.await).map(drop) }
@@ -141,7 +140,7 @@ impl Node {
 
     /// Waits until a field of the report about the cluster meets a condition.
     async fn reports(&self, field: &str, is_met: impl Fn(&Value) -> bool) {
-        eventually(field, WITHIN, || async {
+        eventually(field, || async {
             let report = &self.server.json("/v1/cluster").await?[field];
             is_met(report).then_some(()).ok_or_else(|| report.to_string())
         })

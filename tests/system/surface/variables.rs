@@ -6,9 +6,8 @@ use quorate_surface::{Entries, Kind, check};
 use tokio::net::{TcpStream, UnixDatagram};
 use tokio::time::timeout;
 
-use super::WITHIN;
 use super::servers::{Node, free_address};
-use crate::harness::eventually;
+use crate::harness::{DEADLINE, eventually};
 
 /// A script that writes its environment to the file `$1`, all at once.
 const WRITE_ENVIRONMENT: &str = r#"env >"$1.new" && mv "$1.new" "$1""#;
@@ -51,7 +50,7 @@ async fn set_for_commands(node: &Node) -> Entries {
     for command in ["lock", "watch", "backup"] {
         let read =
             || async { fs::read_to_string(node.dir().join(command)).map_err(|error| error.to_string()) };
-        let environment = eventually(&format!("the command of {command}"), WITHIN, read).await;
+        let environment = eventually(&format!("the command of {command}"), read).await;
         let names = environment
             .lines()
             .filter_map(|line| Some(line.split_once('=')?.0));
@@ -167,7 +166,7 @@ async fn for_supervisors(node: &Node) -> Entries {
         .variable("NOTIFY_SOCKET", path.to_str().unwrap())
         .start()
         .await;
-    if timeout(WITHIN, socket.recv(&mut [0; 256])).await.is_ok() {
+    if timeout(DEADLINE, socket.recv(&mut [0; 256])).await.is_ok() {
         entries.insert("NOTIFY_SOCKET is read by node".to_owned());
     }
     notifying.kill().await.unwrap();
@@ -175,7 +174,7 @@ async fn for_supervisors(node: &Node) -> Entries {
         .variable("QUORATE_EXIT_WITH_PARENT", "1")
         .start()
         .await;
-    if timeout(WITHIN, orphan.wait())
+    if timeout(DEADLINE, orphan.wait())
         .await
         .is_ok_and(|status| status.unwrap().success())
     {
@@ -209,7 +208,7 @@ async fn for_worker_threads(node: &Node) -> Entries {
                 .await
                 .map_err(|error| error.to_string())
         };
-        eventually(server, WITHIN, connect).await;
+        eventually(server, connect).await;
         let threads = fs::read_dir(format!("/proc/{}/task", child.id().unwrap())).unwrap();
         if threads.count() > THREADS {
             entries.insert(format!("TOKIO_WORKER_THREADS is read by {server}"));

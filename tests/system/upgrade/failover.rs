@@ -6,7 +6,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::fixtures::{difference, recorded, unpacked};
-use super::nodes::{DATA_AND_HISTORY, Nodes, SERVES_WITHIN, peers};
+use super::nodes::{DATA_AND_HISTORY, Nodes, peers};
 use crate::harness::{Launcher, eventually};
 
 /// The beginning of the peer addresses in the archives.
@@ -22,7 +22,7 @@ fn follow(standby: &mut Nodes, primary: &Nodes) {
 
 /// Waits until `quorate status` has these fields.
 async fn reports(nodes: &Nodes, fields: Value) {
-    eventually(&format!("the status {fields}"), SERVES_WITHIN, || async {
+    eventually(&format!("the status {fields}"), || async {
         let status = nodes.ask(0, &["status", "-w", "json"])?;
         difference(&fields, &serde_json::from_str(&status).unwrap()).map_or(Ok(()), Err)
     })

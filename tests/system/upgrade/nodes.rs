@@ -1,16 +1,12 @@
 //! Asks nodes what an earlier build was asked, and compares the answers.
 
 use std::net::TcpListener;
-use std::process::Command;
-use std::time::Duration;
 
 use serde_json::Value;
 
 use super::fixtures::{self, difference};
-use crate::harness::{Cluster, Launcher, eventually};
+use crate::harness::{Cluster, DEADLINE, Execute, Launcher, eventually, quorate};
 
-/// Timeout for nodes to become ready or to stop, in a build without optimization.
-pub(super) const SERVES_WITHIN: Duration = Duration::from_secs(60);
 pub(super) const ROOT: &str = "root:root-secret";
 /// The questions about data, as opposed to members.
 pub(super) const DATA: [&str; 4] = ["get", "lease", "user", "role"];
@@ -28,17 +24,13 @@ pub(super) async fn peers(network: &str) -> ([String; 3], TcpListener) {
 
 /// Runs a client command. Checking a password can take long on a busy machine.
 pub(super) fn run(endpoints: &str, user: Option<&str>, words: &[&str]) -> Result<String, String> {
-    let output = Command::new(env!("CARGO_BIN_EXE_quorate"))
+    quorate()
         .args(words)
         .args(["--endpoints", endpoints])
         .args(["--dial-timeout=30s", "--command-timeout=30s"])
         .args(user.map(|user| format!("--user={user}")))
-        .output()
-        .unwrap();
-    if !output.status.success() {
-        return Err(String::from_utf8_lossy(&output.stderr).into_owned());
-    }
-    Ok(String::from_utf8(output.stdout).unwrap())
+        .run()
+        .into_result()
 }
 
 /// A cluster with existing data.
@@ -65,7 +57,7 @@ impl Nodes {
             self.cluster.nodes[index].start_again();
         }
         for index in which {
-            eventually("a ready node", SERVES_WITHIN, || {
+            eventually("a ready node", || {
                 self.cluster.nodes[index].check();
                 let answer = match self.ask(index, &["get", "greeting"]) {
                     // It says so once it has applied its whole log.
@@ -155,7 +147,7 @@ impl Nodes {
         self.ask(2, &["put", "large/2", &large]).unwrap();
         let keys = |nodes: &Nodes| nodes.json(2, &["get", "", "--from-key"])["kvs"].take();
         let before = keys(self);
-        assert!(self.cluster.nodes[2].terminate(SERVES_WITHIN).await.success());
+        assert!(self.cluster.nodes[2].terminate(DEADLINE).await.success());
         self.start(2..3).await;
         assert_eq!(difference(&before, &keys(self)), None);
         let read = self.ask(2, &["get", "large/2"]).unwrap();

@@ -4,18 +4,16 @@ mod console;
 mod numbers;
 mod terminal;
 
-use std::path::Path;
-use std::process::{Command, Output};
-use std::time::Duration;
+use std::process::Command;
 
 use kv_client::{Client, Config};
 use kv_proto::etcdserverpb::PutRequest;
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
-use crate::harness::{Process, eventually, free_ports};
+use crate::harness::{
+    DEADLINE, Execute, Finished, Process, QUORATE, eventually, free_ports, put_request, quorate_dir,
+};
 
-const WITHIN: Duration = Duration::from_secs(60);
-const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate");
 /// Debian's `sh` knows little more than POSIX requires.
 const SHELLS: [&str; 2] = ["sh", "bash"];
 
@@ -43,9 +41,9 @@ impl Store {
         args.extend(flags.iter().map(|flag| (*flag).to_owned()));
         let node = Process::start("node", dir.path(), args);
         let mut config = Config::new([url.clone()]);
-        config.request_timeout = WITHIN;
+        config.request_timeout = DEADLINE;
         let client = Client::new(config).unwrap();
-        eventually("a node that responds", WITHIN, || async {
+        eventually("a node that responds", || async {
             client.member_list(true).await.map_err(|error| error.to_string())
         })
         .await;
@@ -58,7 +56,7 @@ impl Store {
     }
 
     fn command(&self, program: &str) -> Command {
-        let programs = Path::new(PROGRAM).parent().unwrap().display();
+        let programs = quorate_dir().display();
         let mut command = Command::new(program);
         command
             .current_dir(self.dir.path())
@@ -70,27 +68,19 @@ impl Store {
     }
 
     /// Runs `quorate ARGS`.
-    fn run(&self, args: &[&str]) -> Output {
-        let mut command = self.command(PROGRAM);
-        command
-            .env("ETCDCTL_ENDPOINTS", &self.url)
-            .args(args)
-            .output()
-            .unwrap()
+    fn run(&self, args: &[&str]) -> Finished {
+        let mut command = self.command(QUORATE);
+        command.env("ETCDCTL_ENDPOINTS", &self.url).args(args).run()
     }
 
     /// What `quorate ARGS` prints. It must succeed.
     fn output(&self, args: &[&str]) -> String {
-        let output = self.run(args);
-        assert!(output.status.success(), "{args:?}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
+        self.run(args).assert_success()
     }
 
     /// What lines print if they are pasted into a shell. They must succeed.
     fn paste(&self, shell: &str, lines: &str) -> String {
-        let output = self.command(shell).args(["-ec", lines]).output().unwrap();
-        assert!(output.status.success(), "{shell}: {lines}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
+        self.command(shell).args(["-ec", lines]).run().assert_success()
     }
 
     /// The name and the list of members that the settings for a new member give it.
@@ -102,13 +92,11 @@ impl Store {
     }
 
     async fn put(&self, key: &[u8], value: &str, lease: i64) {
-        let put = PutRequest {
-            key: key.to_vec().into(),
-            value: value.to_owned().into(),
+        let request = PutRequest {
             lease,
-            ..PutRequest::default()
+            ..put_request(key, value)
         };
-        self.client.put(put).await.unwrap();
+        self.client.put(request).await.unwrap();
     }
 }
 

@@ -1,6 +1,7 @@
 //! Revisions and IDs that one part prints and another one reads.
 
 use super::Store;
+use crate::harness::put;
 
 #[tokio::test]
 async fn revisions_can_be_copied_from_the_console() {
@@ -8,11 +9,7 @@ async fn revisions_can_be_copied_from_the_console() {
     let mut writes = tokio::task::JoinSet::new();
     for _ in 0..1000 {
         let client = store.client.clone();
-        let put = super::PutRequest {
-            key: "other".into(),
-            ..Default::default()
-        };
-        writes.spawn(async move { client.put(put).await.unwrap() });
+        writes.spawn(async move { put(&client, "other", "").await.unwrap() });
         if writes.len() == 50 {
             writes.join_next().await.unwrap().unwrap();
         }

@@ -1,7 +1,7 @@
 //! What the command line prints about names.
 
-use super::{PROGRAM, SHELLS, Store, WITHIN, generated};
-use crate::harness::free_ports;
+use super::{SHELLS, Store, generated};
+use crate::harness::{DEADLINE, Execute, QUORATE, free_ports};
 
 /// Sets the title and a colour, forges a line, and reverses the text after it.
 const NAME: &str = "a\x1b]0;t\x07\u{9b}31m\nforged\u{202e}z";
@@ -69,10 +69,10 @@ async fn names_reach_the_terminal_as_text() {
     ];
     revoked.into_iter().for_each(assert_shows);
 
-    store.node.terminate(WITHIN).await;
+    store.node.terminate(DEADLINE).await;
     assert_is_text("the log", store.node.log().as_bytes());
     assert!(store.node.log().contains(ESCAPED));
-    let recover = store.command(PROGRAM).args(["recover", "data"]).output().unwrap();
+    let recover = store.command(QUORATE).args(["recover", "data"]).run();
     for printed in [recover.stdout, recover.stderr] {
         assert_is_text("recover", &printed);
         assert!(String::from_utf8(printed).unwrap().contains(ESCAPED));

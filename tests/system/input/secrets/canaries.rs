@@ -2,7 +2,7 @@
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 
-use super::{Shell, WITHIN, balancer_flags, member_flags};
+use super::{Shell, balancer_flags, member_flags};
 use crate::harness::{eventually, free_ports};
 
 const PASSWORD: &str = "cAnary7Qx2Lm9Zt4Vb";
@@ -147,7 +147,7 @@ async fn a_damaged_key_is_not_shown_when_it_is_reloaded() {
         shell
             .run(&format!("({damage}) > bad; mv bad server-key.pem"))
             .unwrap();
-        eventually("a warning", WITHIN, || async {
+        eventually("a warning", || async {
             shell.run(&probe)?;
             let warnings = node.log().matches("keeping the old ones").count();
             (warnings > earlier).then_some(()).ok_or_else(|| node.log_tail())

@@ -19,10 +19,10 @@ use rustls::{
 };
 
 use super::{
-    Shell, WITHIN, balancer_flags,
+    Shell, balancer_flags,
     issuing::{Form, Owner, armored, with_signature_of},
 };
-use crate::harness::{eventually, free_ports};
+use crate::harness::{DEADLINE, eventually, free_ports};
 
 /// Versions of TLS.
 type Versions = &'static [&'static SupportedProtocolVersion];
@@ -247,7 +247,7 @@ fn answers(port: u16, ca: &Owner, case: &Case, version: &'static SupportedProtoc
     let Ok(socket) = TcpStream::connect(("127.0.0.1", port)) else {
         return false;
     };
-    socket.set_read_timeout(Some(WITHIN)).unwrap();
+    socket.set_read_timeout(Some(DEADLINE)).unwrap();
     socket.set_nodelay(true).unwrap();
     let mut stream = StreamOwned::new(connection, socket);
     let mut start = [0; 5];
@@ -268,7 +268,7 @@ async fn judges_clients(program: &str, versions: Versions) {
             .then_some(())
             .ok_or_else(|| server.log_tail())
     };
-    eventually("a server", WITHIN, || std::future::ready(serves())).await;
+    eventually("a server", || std::future::ready(serves())).await;
     for case in &cases {
         for &version in versions {
             assert_eq!(
@@ -321,9 +321,9 @@ async fn judges_servers(program: &str, versions: Versions) {
             &format!("{program} get k {flags} --dial-timeout 60s --command-timeout 60s"),
         );
         let accept = || std::future::ready(listener.accept().map_err(|_| client.log_tail()));
-        let (mut socket, _) = eventually("a connection", WITHIN, accept).await;
+        let (mut socket, _) = eventually("a connection", accept).await;
         socket.set_nonblocking(false).unwrap();
-        socket.set_read_timeout(Some(WITHIN)).unwrap();
+        socket.set_read_timeout(Some(DEADLINE)).unwrap();
         let handshake = ServerConnection::new(config.into())
             .unwrap()
             .complete_io(&mut socket);
@@ -420,6 +420,6 @@ async fn every_list_of_a_ca_counts() {
             .then_some(())
             .ok_or_else(|| node.log_tail())
     };
-    eventually("a node", WITHIN, || std::future::ready(serves())).await;
+    eventually("a node", || std::future::ready(serves())).await;
     assert!(!answers(port, &ca, &revoked, &TLS13));
 }

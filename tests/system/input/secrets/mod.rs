@@ -6,15 +6,11 @@ mod files;
 mod issuing;
 mod passwords;
 
-use std::{path::Path, process::Command, time::Duration};
+use std::{path::Path, process::Command};
 
 use tempfile::TempDir;
 
-use crate::harness::{Process, eventually, free_ports};
-
-/// Timeout for anything that must happen. It is long because the machine may be busy.
-const WITHIN: Duration = Duration::from_secs(60);
-const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
+use crate::harness::{Execute, Process, eventually, free_ports, quorate_dir};
 
 /// A directory in which scripts run. In them, `quorate` is the program under test.
 struct Shell(TempDir);
@@ -37,17 +33,14 @@ impl Shell {
     }
 
     fn arguments(&self, script: &str) -> Vec<String> {
-        let programs = Path::new(QUORATE).parent().unwrap().display();
+        let programs = quorate_dir().display();
         let script = format!("cd '{}'; PATH='{programs}':$PATH\n{script}", self.dir().display());
         vec!["-ec".to_owned(), script]
     }
 
     /// Runs a script. Returns all its output, as an error if it failed.
     fn run(&self, script: &str) -> Result<String, String> {
-        let output = Command::new("/bin/bash")
-            .args(self.arguments(script))
-            .output()
-            .unwrap();
+        let output = Command::new("/bin/bash").args(self.arguments(script)).run();
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         if output.status.success() {
             Ok(text)
@@ -58,7 +51,7 @@ impl Shell {
 
     /// Runs a script until it succeeds.
     async fn until(&self, script: &str) -> String {
-        eventually(script, WITHIN, || std::future::ready(self.run(script))).await
+        eventually(script, || std::future::ready(self.run(script))).await
     }
 
     /// Starts a server.

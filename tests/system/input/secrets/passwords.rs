@@ -5,7 +5,7 @@ use std::path::Path;
 use kv_client::{Client, Config, Credentials, LoginArgs};
 use kv_proto::etcdserverpb::RangeRequest;
 
-use super::{Shell, WITHIN, utf16};
+use super::{Shell, utf16};
 use crate::harness::{Process, eventually};
 
 /// A node with authentication.
@@ -65,7 +65,7 @@ impl Store {
                 .await
                 .map_err(|error| error.to_string())
         };
-        eventually(&what, WITHIN, read).await;
+        eventually(&what, read).await;
     }
 }
 

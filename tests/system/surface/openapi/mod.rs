@@ -12,7 +12,7 @@ use regex::Regex;
 
 use super::routes;
 use super::servers::{Node, Server};
-use crate::harness::peers;
+use crate::harness::{Execute, peers};
 
 const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/surface/openapi");
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/http-api.md");
@@ -31,11 +31,8 @@ fn python(script: &str, arguments: &[&str]) -> Option<String> {
         .arg(script)
         .args(arguments)
         .current_dir(HERE)
-        .output()
-        .unwrap();
-    let [out, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-    assert!(output.status.success(), "{script} failed:\n{out}\n{errors}");
-    Some(out.into_owned())
+        .run();
+    Some(output.assert_success())
 }
 
 /// The operations in a server's document, such as `GET /v1/kv/{key}`.

@@ -1,0 +1,116 @@
+//! Runs a command to completion and captures its output. Use [`Process`](super::Process) for servers.
+//!
+//! ```ignore
+//! let value = client_command(&cluster.endpoints(), "get greeting").run().assert_success();
+//! ```
+
+use std::fmt;
+use std::io;
+use std::path::Path;
+use std::process::{Command, ExitStatus, Output};
+
+/// The path of the binary under test.
+pub(crate) const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
+
+/// A command for the binary under test, without arguments.
+pub(crate) fn quorate() -> Command {
+    Command::new(QUORATE)
+}
+
+/// `quorate LINE --endpoints ENDPOINTS`, with a timeout that allows for a busy machine. `line` is split at spaces.
+pub(crate) fn client_command(endpoints: &str, line: &str) -> Command {
+    let mut command = quorate();
+    command.args(line.split(' '));
+    command.args(["--endpoints", endpoints, "--command-timeout=90s"]);
+    command
+}
+
+/// The directory of the binary under test, for the `PATH` of a script.
+pub(crate) fn quorate_dir() -> &'static Path {
+    Path::new(QUORATE).parent().unwrap()
+}
+
+/// Extends [`Command`] with the ways in which tests run it.
+pub(crate) trait Execute {
+    /// Blocks until the command has exited. Panics if it cannot be started.
+    fn run(&mut self) -> Finished;
+
+    /// Like [`Execute::run`], but lets other futures make progress. The command cannot be used again afterwards.
+    async fn run_async(&mut self) -> Finished;
+
+    /// Whether the command can be started and exits with code 0.
+    fn succeeds(&mut self) -> bool;
+}
+
+impl Execute for Command {
+    fn run(&mut self) -> Finished {
+        let output = self.output();
+        Finished::new(self, output)
+    }
+
+    async fn run_async(&mut self) -> Finished {
+        // tokio needs to own the command, but the builder methods only return a reference.
+        let owned = std::mem::replace(self, Command::new(""));
+        let mut command = tokio::process::Command::from(owned);
+        let output = command.output().await;
+        Finished::new(command.as_std(), output)
+    }
+
+    fn succeeds(&mut self) -> bool {
+        self.output().is_ok_and(|output| output.status.success())
+    }
+}
+
+/// The exit status and output of a command. `Debug` prints them together with the command line.
+#[derive(PartialEq, Eq)]
+pub(crate) struct Finished {
+    command: String,
+    pub(crate) status: ExitStatus,
+    pub(crate) stdout: Vec<u8>,
+    pub(crate) stderr: Vec<u8>,
+}
+
+impl Finished {
+    fn new(command: &Command, output: io::Result<Output>) -> Finished {
+        let output = output.unwrap_or_else(|error| panic!("cannot run {command:?}: {error}"));
+        Finished {
+            command: format!("{command:?}"),
+            status: output.status,
+            stdout: output.stdout,
+            stderr: output.stderr,
+        }
+    }
+
+    /// Returns the standard output. Panics if the command failed.
+    #[track_caller]
+    pub(crate) fn assert_success(self) -> String {
+        assert!(self.status.success(), "{self:?}");
+        String::from_utf8(self.stdout).unwrap()
+    }
+
+    /// The standard output if the command succeeded, and otherwise the standard error.
+    pub(crate) fn into_result(self) -> Result<String, String> {
+        if self.status.success() {
+            Ok(self.assert_success())
+        } else {
+            Err(self.stderr_text())
+        }
+    }
+
+    /// The standard output followed by the standard error. Panics unless both are UTF-8.
+    pub(crate) fn text(&self) -> String {
+        String::from_utf8([self.stdout.as_slice(), self.stderr.as_slice()].concat()).unwrap()
+    }
+
+    pub(crate) fn stderr_text(&self) -> String {
+        String::from_utf8_lossy(&self.stderr).into_owned()
+    }
+}
+
+impl fmt::Debug for Finished {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(formatter, "{} ended with {}", self.command, self.status)?;
+        writeln!(formatter, "stdout: {}", String::from_utf8_lossy(&self.stdout))?;
+        write!(formatter, "stderr: {}", self.stderr_text())
+    }
+}
