@@ -26,6 +26,11 @@ def grpc_code(expression: str) -> str:
     return expression.removeprefix("Code::")
 
 
+def variable(function: str, name: str) -> str:
+    """The expression that a function assigns to a local variable."""
+    return str(rust.only(re.findall(rf"let {name} = (.*);", function), f"the variable {name}"))
+
+
 def rows(source: Source) -> Iterator[list[str]]:
     """The code, status, name, message and outcome of each `Row` in a file of the node's table of errors."""
     for call in source.calls(r"[a-z_]+"):
@@ -35,7 +40,7 @@ def rows(source: Source) -> Iterator[list[str]]:
             yield [*call.arguments, "not executed"]
         elif call.name == "unknown":
             shared = rust.containing(source.crate, "const fn unknown(").text.partition("const fn unknown(")[2]
-            yield [*rust.inner(shared.partition("let (code, http) = ")[2]), *call.arguments, "unknown"]
+            yield [*(variable(shared.partition("\n}")[0], name) for name in ("code", "http")), *call.arguments, "unknown"]
         elif closures := re.findall(rf"let {call.name} = \|(.*)\| (row\(.*)", source.text[: call.position]):
             parameters, body = closures[-1]
             given = dict(zip(parameters.split(", "), call.arguments))
@@ -67,8 +72,9 @@ def of_rest_api() -> Iterator[Entry]:
             http, name = arguments[:2]
             if name == "name":
                 function = source.text[source.text.rindex("fn ", 0, call.position) : call.position]
-                if "let (name, status) = " in function:
-                    name, http = rust.inner(function.partition("let (name, status) = ")[2])
+                if "let name = " in function:
+                    name = variable(function, "name")
+                    http = variable(function, "status")
                 elif "struct Problem " in source.text:
                     continue
             name = source.string(name)
