@@ -9,7 +9,6 @@ use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use kv_client::{Client, Config, Documents};
 use kv_process::child::{Program, Running};
@@ -17,11 +16,13 @@ use serde_json::{Value, json};
 
 #[path = "../../../tests/harness/programs.rs"]
 mod programs;
+#[path = "../../../tests/harness/wait.rs"]
+mod wait;
 
 #[path = "lending/page.rs"]
 mod page;
 
-const WITHIN: Duration = Duration::from_secs(60);
+use wait::{DEADLINE, eventually};
 
 struct Library {
     url: String,
@@ -67,19 +68,19 @@ impl Library {
             url,
             http: reqwest::Client::builder()
                 .no_proxy()
-                .timeout(WITHIN)
+                .timeout(DEADLINE)
                 .build()
                 .unwrap(),
             store: Client::new(Config::new([format!("127.0.0.1:{port}")])).unwrap(),
             _demo: program.start(log).unwrap(),
             _dir: dir,
         };
-        let started = Instant::now();
         for path in ["/users", "/books", "/loans/overdue"] {
-            while library.send("GET", path, Value::Null).await.0 != 200 {
-                assert!(started.elapsed() < WITHIN, "{path} is not there");
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
+            eventually(path, || async {
+                let (status, _) = library.send("GET", path, Value::Null).await;
+                (status == 200).then_some(()).ok_or(format!("status {status}"))
+            })
+            .await;
         }
         library
     }
@@ -179,11 +180,11 @@ async fn finishes_what_was_interrupted(library: &Library, unreserved: &str) {
     loans.create(&eve, unfinished).await.unwrap();
 
     let finished = json!([loan("a", &reserved, "lent")]);
-    let started = Instant::now();
-    while loans.get(&eve).await.unwrap().unwrap().value != finished {
-        assert!(started.elapsed() < WITHIN, "the loans stay unfinished");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    eventually("the loans are finished", || async {
+        let stored = loans.get(&eve).await.unwrap().unwrap().value;
+        (stored == finished).then_some(()).ok_or(stored.to_string())
+    })
+    .await;
     assert_eq!(library.available(&returned).await, 1);
     // The copy is still taken after all reservations have ended. Announcements have much shorter leases.
     for lease in leases {
@@ -209,11 +210,11 @@ async fn does_not_deny_an_unfinished_loan(library: &Library) {
     let documents: Documents<Value> = Documents::new(&library.store, "");
     let elsewhere = json!({"path": "/books"});
     documents.create("services/other", elsewhere).await.unwrap();
-    let started = Instant::now();
-    while library.send("GET", "/books", Value::Null).await.0 == 200 {
-        assert!(started.elapsed() < WITHIN, "the books stay reachable");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    eventually("the books are unreachable", || async {
+        let (status, _) = library.send("GET", "/books", Value::Null).await;
+        (status != 200).then_some(()).ok_or(format!("status {status}"))
+    })
+    .await;
     let begun = json!([{"loan_id": "d", "user_id": ida, "book_id": book, "due_at": "2100-01-01T00:00:00Z", "stage": "reserved"}]);
     let key = format!("library/loans/{ida}");
     documents.create(&key, begun).await.unwrap();
@@ -222,10 +223,13 @@ async fn does_not_deny_an_unfinished_loan(library: &Library) {
 
     let freed = vec![documents.remove("services/other")];
     library.store.change_if(vec![], freed).await.unwrap();
-    while documents.get(&key).await.unwrap().unwrap().value[0]["stage"] != "lent" {
-        assert!(started.elapsed() < WITHIN, "the loan stays unfinished");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    eventually("the loan is finished", || async {
+        let stored = documents.get(&key).await.unwrap().unwrap().value;
+        (stored[0]["stage"] == "lent")
+            .then_some(())
+            .ok_or(stored.to_string())
+    })
+    .await;
 }
 
 /// Visitors can neither take a copy without a loan, nor free one that is lent.
@@ -389,7 +393,7 @@ async fn the_steps_of_the_readme_work() {
     };
     let log = dir.path().join("log");
     let mut steps = program.start(File::create(&log).unwrap()).unwrap();
-    let ended = tokio::time::timeout(2 * WITHIN, steps.wait()).await;
+    let ended = tokio::time::timeout(DEADLINE, steps.wait()).await;
     assert!(
         matches!(&ended, Ok(Ok(status)) if status.success()),
         "{ended:?}:\n{}",

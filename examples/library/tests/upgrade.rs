@@ -21,7 +21,7 @@ mod programs;
 
 use fixtures::{difference, recorded, unpacked};
 
-/// Longest that anything may take on a busy machine.
+/// Timeout for any event on a busy machine.
 const WITHIN: Duration = Duration::from_secs(120);
 
 /// A library that was started by `scripts/example library`.

@@ -1,4 +1,4 @@
-//! The JSON that other programs rely on.
+//! The shop's JSON API, which other programs rely on.
 
 use std::collections::BTreeSet;
 

@@ -38,7 +38,7 @@ async fn order_hat(shop: &Shop, customer: &Customer, key: &str) -> Option<bool> 
     }
 }
 
-/// The same on the storefront's pages.
+/// Like [`order_hat`], but through the storefront's pages.
 async fn check_out_hat(shop: &Shop, customer: &Customer, key: &str) -> Option<bool> {
     let (path, page) = shop.check_out(customer, key).await;
     let is_placed = path == format!("/my-orders/{key}");

@@ -75,7 +75,7 @@ async fn the_readme_follows_an_order(shop: &Shop) {
     assert!(is_complete, "{printed}");
 }
 
-/// It goes through the queue twice: to `payments`, and back to `orders`.
+/// A declined order passes through the queue twice: to `payments`, and back to `orders`.
 async fn a_declined_order_keeps_its_id(shop: &Shop) {
     let ada = shop.customer("ada").await;
     let token = format!("Bearer {}", ada.access_token);

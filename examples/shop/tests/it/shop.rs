@@ -12,9 +12,9 @@ use tempfile::TempDir;
 
 use crate::programs;
 
-/// Longest that the whole shop may take to start on a busy machine.
+/// Timeout for the whole shop to start on a busy machine.
 const START_WITHIN: Duration = Duration::from_secs(120);
-/// Longest that anything else may take to happen.
+/// Timeout for any other event.
 pub(crate) const WITHIN: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(50);
 
