@@ -15,7 +15,7 @@ use tokio::net::TcpSocket;
 /// gRPC's clients.
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 /// Timeout for requests that must get a response.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One connection.
 pub(crate) struct Attacker {
@@ -44,7 +44,7 @@ impl Attacker {
         Attacker::connect_from(Ipv4Addr::LOCALHOST, address).await
     }
 
-    /// The same from another address of this machine, so that the server sees a different client.
+    /// Connects from another address of this machine, so that the server sees a different client.
     pub(crate) async fn connect_from(from: Ipv4Addr, address: &str) -> Attacker {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind((from, 0).into()).unwrap();
@@ -63,7 +63,7 @@ impl Attacker {
 
     /// Starts a call with these bytes and additional metadata. The request stream stays open.
     pub(crate) async fn call(&mut self, path: &str, bytes: Bytes, metadata: &[(&str, &str)]) -> Call {
-        let ready = tokio::time::timeout(PATIENCE, self.send.clone().ready());
+        let ready = tokio::time::timeout(CALL_TIMEOUT, self.send.clone().ready());
         self.send = ready.await.expect("the server accepts another request").unwrap();
         let mut request = Request::post(format!("http://{}{path}", self.address))
             .header("content-type", "application/grpc")
@@ -119,7 +119,7 @@ impl Call {
                 )),
             }
         };
-        let read: Result<_, String> = tokio::time::timeout(PATIENCE, read)
+        let read: Result<_, String> = tokio::time::timeout(CALL_TIMEOUT, read)
             .await
             .expect("a response in time");
         read.unwrap_or_else(|error| (error, Bytes::new()))

@@ -57,12 +57,12 @@ impl Cluster {
             .collect()
     }
 
-    /// The same as a value for `--endpoints` or `--standby-of`.
+    /// The client URLs as a value for `--endpoints` or `--standby-of`.
     pub(crate) fn endpoints(&self) -> String {
         self.urls().join(",")
     }
 
-    /// The same without schemes, as a value for `--seed`.
+    /// The client addresses without schemes, as a value for `--seed`.
     pub(crate) fn addresses(&self) -> String {
         self.members
             .iter()

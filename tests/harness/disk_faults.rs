@@ -10,7 +10,7 @@ use std::{fmt, fs};
 
 use super::{Cluster, Process};
 
-/// It is not beside the data, because a tmpfs may forbid programs.
+/// The compiled library. It is kept apart from the data, whose tmpfs may be mounted with `noexec`.
 static LIBRARY: LazyLock<PathBuf> = LazyLock::new(|| {
     let target = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let dir = tempfile::tempdir_in(target).unwrap();
@@ -126,7 +126,7 @@ impl FaultyDisk {
     }
 
     /// Lets all operations succeed again.
-    pub(crate) fn mend(&self) {
+    pub(crate) fn clear_fault(&self) {
         self.write("plan", "");
     }
 

@@ -1,4 +1,4 @@
-//! Access of other users to files.
+//! Sets and checks the permissions that other users have on files.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;

@@ -14,7 +14,7 @@ const TAIL_BYTES: usize = 4096;
 
 /// A process, usually of the `quorate` binary. It is killed at the end of the test, even if the test fails.
 pub(crate) struct Process {
-    /// Its name in messages.
+    /// The name of the process in messages.
     pub(crate) name: String,
     process: Restartable,
 }
@@ -48,7 +48,7 @@ impl Process {
         Process::prepared_program(Path::new(QUORATE), name, dir, args)
     }
 
-    /// Changes what the next start gets.
+    /// The binary, arguments and environment of the next start.
     pub(crate) fn program(&mut self) -> &mut Program {
         &mut self.process.program
     }
@@ -174,12 +174,12 @@ impl Process {
         ended.unwrap_or_else(|error| self.fail(&error))
     }
 
-    /// Its output.
+    /// The standard output and standard error of the process.
     pub(crate) fn log(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.process.log).unwrap_or_default()).into_owned()
     }
 
-    /// The end of its output.
+    /// The last [`TAIL_BYTES`] of the log, below the name of the process.
     pub(crate) fn log_tail(&self) -> String {
         let log = self.log();
         let mut from = log.len().saturating_sub(TAIL_BYTES);

@@ -1,4 +1,4 @@
-//! With `--audit-reads`, no value leaves a node without a line that covers its key.
+//! With `--audit-reads`, every response that contains a value has an audit log line that covers its key.
 
 use std::{collections::BTreeSet, fs, time::Duration};
 
@@ -14,7 +14,8 @@ const SECRET: &str = "private-value";
 
 /// Requests that return the value, besides those that any route gets. Revision 2 has written it.
 fn requests_for_the_value() -> Vec<(String, Value)> {
-    let (key, all) = (STANDARD.encode(KEY), json!({"key": "AA==", "range_end": "AA=="}));
+    let key = STANDARD.encode(KEY);
+    let all = json!({"key": "AA==", "range_end": "AA=="});
     let reads = |key: &str, count| vec![json!({"request_range": {"key": STANDARD.encode(key)}}); count];
     let late = json!({"success": [{"request_txn": {"success": reads("a", 100)}}, {"request_txn": {"success": ([reads("b", 50), reads(KEY, 1)].concat())}}]});
     let others: Vec<Value> = (0..50)
@@ -59,7 +60,7 @@ fn requests_for_the_value() -> Vec<(String, Value)> {
 /// Each route that the node documents, with a body that names the key in all usual ways. So a new route is tried without being listed.
 fn requests_to_all_routes(document: &Value) -> Vec<(String, Value)> {
     let body = json!({"key": STANDARD.encode(KEY), "prev_kv": true, "keys": true});
-    // These would end the test.
+    // Skip the routes whose effects would break the rest of the test.
     let is_harmless = |path: &str| {
         !["/member/", "/auth/", "/defragment", "/downgrade", "/compaction"]
             .iter()
@@ -86,12 +87,12 @@ fn requests_to_all_routes(document: &Value) -> Vec<(String, Value)> {
         .collect()
 }
 
-/// Whether the response contains the value. A stream is read until the value comes, or the patience ends.
-async fn returns_the_value(url: &str, (line, body): &(String, Value), patience: Duration) -> bool {
+/// Whether the response contains the value. A stream is read until the value arrives or the timeout expires.
+async fn returns_the_value(url: &str, (line, body): &(String, Value), timeout: Duration) -> bool {
     let (method, target) = line.split_once(' ').unwrap();
     let request = reqwest::Client::new()
         .request(method.parse().unwrap(), format!("{url}{target}"))
-        .timeout(patience);
+        .timeout(timeout);
     let Ok(mut response) = request.body(body.to_string()).send().await else {
         return false;
     };

@@ -132,7 +132,7 @@ impl Fleet {
                 self.cluster.nodes[at].wait_for_exit(END_WITHIN).await;
                 self.cluster.wipe(at);
             }
-            // Its directory is kept, so that it can join again with it.
+            // The node keeps its data directory, so that it can rejoin with it.
             Change::Leave => {
                 let status = self.cluster.nodes[at].terminate(END_WITHIN).await;
                 assert!(status.success(), "{status}");

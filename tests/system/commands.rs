@@ -65,7 +65,7 @@ fn links_stand_for_the_parts_of_the_system() {
         ("webapp", &["--help"], "--advertise "),
         ("kv-client", &["--help"], "kv-client put greeting hello"),
         ("kv-client", &["demo"], "unrecognized subcommand 'demo'"),
-        // It looks for quorate in its own directory, which is that of the link's target.
+        // `recover` searches for quorate in the directory of the link's target.
         ("kv-client", &["recover", "--help"], "--into "),
     ] {
         let link = dir.path().join(name);

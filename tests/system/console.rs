@@ -210,14 +210,16 @@ impl Console {
 }
 
 /// Saves pictures in light and dark mode, if somebody wants them.
-async fn photograph(browser: &Browser, name: &str) {
+async fn save_screenshot(browser: &Browser, name: &str) {
     let Some(dir) = std::env::var_os("QUORATE_SCREENSHOTS").map(PathBuf::from) else {
         return;
     };
     browser.resize(PICTURE.0, PICTURE.1).await;
     for (mode, is_dark) in [("light", false), ("dark", true)] {
-        browser.darken(is_dark).await;
-        browser.photograph(&dir.join(format!("{name}-{mode}.png"))).await;
+        browser.set_dark_mode(is_dark).await;
+        browser
+            .save_screenshot(&dir.join(format!("{name}-{mode}.png")))
+            .await;
     }
 }
 
@@ -246,7 +248,7 @@ async fn an_election_and_a_partition_can_be_watched() {
     browser
         .sees("1 fault injected: no lost writes or incorrect reads so far")
         .await;
-    photograph(browser, "console").await;
+    save_screenshot(browser, "console").await;
     browser.press("Next").await;
     browser.press(&format!("Start: {first}")).await;
     browser
@@ -540,7 +542,7 @@ async fn keys_can_be_browsed_and_changed() {
     browser.sees("written 2 times").await;
     browser.sees("old: hello").await;
     browser.sees("new: goodbye").await;
-    photograph(browser, "keys").await;
+    save_screenshot(browser, "keys").await;
 
     // Somebody else writes the key while it is being edited.
     browser.press("Edit").await;
@@ -875,7 +877,7 @@ async fn buttons_and_problems_come_with_commands() {
     };
     client.user_add(add).await.unwrap();
 
-    // Also on a phone, where nothing can be hovered over.
+    // The page must also work on a phone, which has no hover.
     browser.resize(390, 800).await;
     browser.press("Enable editing").await;
     browser.press("Allow changes").await;

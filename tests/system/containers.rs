@@ -53,7 +53,7 @@ enum Compose {
 }
 
 impl Compose {
-    /// Its command, if it is installed.
+    /// The command for this version of Compose, if it is installed.
     fn installed(self) -> Option<Vec<String>> {
         let fetched = format!("{ROOT}/target/compose/bin/docker-compose");
         let commands: [&[&str]; 3] = [&["docker", "compose"], &[&fetched], &["docker-compose"]];
@@ -70,7 +70,7 @@ impl Compose {
         Some(words.iter().map(ToString::to_string).collect())
     }
 
-    /// Its command, or else that of the other one. QUORATE_COMPOSE selects one command for everything.
+    /// The command for this version of Compose, or else for the other version. QUORATE_COMPOSE overrides both.
     fn preferred(self) -> Option<Vec<String>> {
         if let Ok(named) = std::env::var("QUORATE_COMPOSE") {
             return Some(named.split_whitespace().map(str::to_owned).collect());
@@ -103,7 +103,7 @@ impl Project {
         Some(project)
     }
 
-    /// The same without starting anything.
+    /// Like [`Project::up`], but starts no containers.
     fn built(compose: Compose, folder: &'static str, dockerfile: &str, binaries: &[&str]) -> Option<Project> {
         let need = Need {
             what: "Docker with Compose",
@@ -597,7 +597,7 @@ async fn the_shop_sells_in_containers() {
     };
     answer(&shop, 200, "/", "", None).await;
     answer(&shop, 200, "/admin", "", None).await;
-    // It only answers POST requests.
+    // This route only accepts POST requests.
     answer(&shop, 405, "/admin/products", "", None).await;
 
     let password = shop.compose(&["run", "--rm", "setup", "cat", "/secrets/staff"]);
@@ -673,7 +673,7 @@ async fn the_library_lends_in_containers() {
     answer(&library, 201, "/loans", "", Some(&loan)).await;
 }
 
-/// Also reports a machine on which the other tests have only used Compose 1.29.
+/// This test also reports a machine on which the other tests have only used Compose 1.29.
 #[test]
 fn each_compose_accepts_every_file() {
     let need = Need {

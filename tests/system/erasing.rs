@@ -54,7 +54,7 @@ async fn deleted_secrets_are_in_no_store_after_defrag() {
     })
     .await;
     on_first(&cluster, "del s/ --prefix").await;
-    // These use the dictionary, and displace the secrets from the entries that a new member can get.
+    // The next writes use the dictionary, and displace the secrets from the log entries that a new member can receive.
     let mut revision = 0;
     for number in 0..200 {
         revision = put(&client, format!("settings/{number}"), issuer.as_str())

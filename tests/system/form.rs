@@ -64,8 +64,8 @@ async fn names_go_through_every_host_and_node_and_are_found() {
             .await;
         browser.resize(PICTURE.0, PICTURE.1).await;
         for (file, is_dark) in [("form-light.png", false), ("form-dark.png", true)] {
-            browser.darken(is_dark).await;
-            browser.photograph(&dir.join(file)).await;
+            browser.set_dark_mode(is_dark).await;
+            browser.save_screenshot(&dir.join(file)).await;
         }
     }
 

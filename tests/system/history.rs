@@ -1,4 +1,4 @@
-//! Who changed it: history, times in place of revisions, the audit log and usage, as people ask for them.
+//! Key history with authors, times in place of revisions, the audit log and usage reports, through the command line.
 
 use std::{fs, path::Path, process::Command};
 

@@ -1,4 +1,4 @@
-//! What starts etcd starts a node, with nothing changed but the program.
+//! Units, manifests and variables written for etcd start a node when only the binary is replaced.
 
 mod logs;
 
@@ -223,7 +223,7 @@ async fn the_variables_of_bitnamis_chart() {
         log.contains("have no effect: ") && log.contains("ETCD_ON_K8S"),
         "{log}"
     );
-    // Its container then creates the user root, whose tokens are signed with the key.
+    // The chart's container then creates the user root, whose tokens are signed with the key.
     let client = format!("{QUORATE} --endpoints");
     let first = url(0);
     let second = url(1);

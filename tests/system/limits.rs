@@ -63,7 +63,7 @@ async fn system() -> System {
 }
 
 /// An ordinary client. These tests are about whether it is served: how soon depends on the machine.
-fn patient_client(url: String) -> Client {
+fn long_timeout_client(url: String) -> Client {
     let config = Config {
         request_timeout: Duration::from_secs(60),
         ..Config::new([url])
@@ -92,7 +92,7 @@ async fn is_served(client: &Client, what: &str) {
 async fn a_client_of_the_balancer_stops_no_other() {
     let system = system().await;
     let address = system.kv_address();
-    let ordinary = patient_client(format!("http://{address}"));
+    let ordinary = long_timeout_client(format!("http://{address}"));
     for number in 0..8 {
         ordinary
             .put(put_of_size(&format!("large/{number}"), LARGE))
@@ -256,7 +256,7 @@ async fn silent_connections_leave_files_for_log_and_store() {
     ]
     .map(ToOwned::to_owned);
     let mut node = Process::start_program(Path::new("/bin/sh"), "node", dir.path(), args.to_vec());
-    let client = patient_client(url(clients));
+    let client = long_timeout_client(url(clients));
     eventually("a node", || async {
         client
             .put(put_of_size("first", 10))
@@ -277,7 +277,7 @@ async fn silent_connections_leave_files_for_log_and_store() {
     for _ in 0..100 {
         client.put(put_of_size("large", LARGE)).await.unwrap();
     }
-    let fresh = patient_client(url(clients));
+    let fresh = long_timeout_client(url(clients));
     is_served(&fresh, "with 2,400 silent connections").await;
     assert!(node.check());
     println!("{:?} for 100 large puts\n{}", began.elapsed(), node.log_tail());

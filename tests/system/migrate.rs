@@ -1,4 +1,4 @@
-//! Moves a running etcd, with a client that writes throughout.
+//! Migrates a running etcd to Quorate while a client keeps writing.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

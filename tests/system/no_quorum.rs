@@ -62,7 +62,7 @@ async fn refuses_until_the_quorum_is_back(after_leader: usize) {
     }
     let url = &system.cluster.urls()[survivor];
 
-    // Its timeout is shorter than the time for which a node waits for an election.
+    // This client's timeout is shorter than the time for which a node waits for an election.
     let impatient = client(url, Duration::from_secs(2));
     eventually("the node refuses at once", || async {
         match put(&impatient, "unknown", "").await {

@@ -1,4 +1,5 @@
 //! End-to-end test of the main guarantee: a name that the page has confirmed is never lost.
+//! `scripts/bench-failover` measures how long a failover takes; these tests do not.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! What a data directory knows wins over the flags of later starts, and over their defaults.
+//! Settings stored in a data directory take precedence over the flags of later starts, and over their defaults.
 
 use serde_json::{Value, json};
 use tempfile::TempDir;

@@ -152,7 +152,7 @@ async fn services_get_the_requests_for_their_paths() {
 async fn one_client_cannot_use_up_the_limit_of_a_path() {
     let dir = tempfile::tempdir().unwrap();
     let shop = Shop::start(dir.path());
-    // Its events never end.
+    // The event stream never ends, so each request stays in flight.
     let events = || async { Body::from_stream(futures::stream::pending::<std::io::Result<Bytes>>()) };
     let service = axum::Router::new().route("/events", axum::routing::get(events));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();

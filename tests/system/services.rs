@@ -1,4 +1,4 @@
-//! Announcements, and what the balancer shows of them.
+//! Service announcements, and how the balancer reports them.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;

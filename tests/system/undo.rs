@@ -1,4 +1,4 @@
-//! Mistakes that are too large for one revision, or older than the history, as people take them back.
+//! Undoes changes that are too large for one revision, or older than the history, through the command line.
 
 use std::{
     fs,

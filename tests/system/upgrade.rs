@@ -18,7 +18,7 @@ use nodes::{DATA, Nodes, ROOT, peers, run};
 const NODES: usize = 3;
 /// The beginning of the peer addresses in the archives of clusters.
 const CLUSTER_NETWORK: &str = "127.77.0";
-/// The same for the targets of migrations.
+/// The beginning of the peer addresses in the archives of migration targets.
 const STANDBY_NETWORK: &str = "127.77.1";
 
 /// The nodes n1, n2 and n3 of an archive, not started yet.
@@ -79,7 +79,7 @@ async fn standbys_of_earlier_builds_are_taken_into_service() {
         let cutover = ["migrate", "--from", &etcd.endpoints(), "--cutover"];
         run(&nodes.cluster.endpoints(), Some(ROOT), &cutover).unwrap();
         nodes.is_standby = false;
-        // They contain a write that the standby had missed.
+        // etcd's recorded responses contain a write that the standby had missed.
         let answers = recorded(&dir.path().join("etcd.jsonl"));
         for index in 0..NODES {
             nodes.answers_as_before(index, &answers, &DATA);

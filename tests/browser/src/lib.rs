@@ -1,7 +1,8 @@
 //! A real browser, controlled through the WebDriver protocol (<https://www.w3.org/TR/webdriver2/>).
 //!
-//! A library for it would take longer to compile than this takes to read. Everything that fails panics, because it is used in
-//! tests.
+//! The client is written here because all tests share one build with the demo: fantoccini 0.22 would add 20 crates to it, and
+//! thirtyfour 0.38 would add 8 and enable serde_json's `preserve_order`, which changes the product's JSON output.
+//! Every failure panics, because only tests use this crate.
 
 #![allow(
     clippy::unwrap_used,
@@ -19,7 +20,7 @@ use quorate_needs::Need;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// Longest that anything may take to happen on a busy machine.
+/// Timeout for any event on a busy machine.
 const WITHIN: Duration = Duration::from_secs(60);
 
 /// The name under which the protocol returns elements.
@@ -31,7 +32,7 @@ pub const ENTER: &str = "\u{e007}";
 pub const TAB: &str = "\u{e004}";
 /// More elements than any page has.
 const TABS_MAX: usize = 200;
-/// Longest that a browser may take to end.
+/// Timeout for the browser to exit.
 const END_WITHIN: Duration = Duration::from_secs(2);
 
 /// A browser with one window. It ends with the test.
@@ -131,18 +132,18 @@ impl Browser {
     /// Changes the size of the page. Windows cannot be as narrow as a phone, but pages can.
     pub async fn resize(&self, width: u32, height: u32) {
         let size = json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": false});
-        self.develop("Emulation.setDeviceMetricsOverride", size).await;
+        self.devtools("Emulation.setDeviceMetricsOverride", size).await;
     }
 
     /// Uses the dark or the light colours of the page.
-    pub async fn darken(&self, is_dark: bool) {
+    pub async fn set_dark_mode(&self, is_dark: bool) {
         let scheme = if is_dark { "dark" } else { "light" };
         let media = json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]});
-        self.develop("Emulation.setEmulatedMedia", media).await;
+        self.devtools("Emulation.setEmulatedMedia", media).await;
     }
 
     /// Saves what the window shows as a PNG file.
-    pub async fn photograph(&self, file: &Path) {
+    pub async fn save_screenshot(&self, file: &Path) {
         let answer = self
             .http
             .get(format!("{}/screenshot", self.session))
@@ -156,7 +157,7 @@ impl Browser {
 
     /// Runs a script in every page that is opened from now on, before the page's own scripts.
     pub async fn prepare(&self, script: &str) {
-        self.develop(
+        self.devtools(
             "Page.addScriptToEvaluateOnNewDocument",
             json!({ "source": script }),
         )
@@ -167,9 +168,9 @@ impl Browser {
     /// [`Browser::run`] nor what continues after an `await`.
     pub async fn script_ms(&self) -> f64 {
         // Otherwise, it would also count the time in which other programs used the processor.
-        self.develop("Performance.enable", json!({"timeDomain": "threadTicks"}))
+        self.devtools("Performance.enable", json!({"timeDomain": "threadTicks"}))
             .await;
-        let answer = self.develop("Performance.getMetrics", json!({})).await;
+        let answer = self.devtools("Performance.getMetrics", json!({})).await;
         let metrics = answer["metrics"].as_array().unwrap();
         let script = metrics
             .iter()
@@ -179,7 +180,7 @@ impl Browser {
     }
 
     /// Runs a command of the DevTools protocol.
-    async fn develop(&self, command: &str, parameters: Value) -> Value {
+    async fn devtools(&self, command: &str, parameters: Value) -> Value {
         let body = json!({"cmd": command, "params": parameters});
         self.command("goog/cdp/execute", body).await.unwrap()
     }

@@ -1,7 +1,7 @@
 //! Reports the tests that cannot run on this machine.
 //!
 //! Rust's test runners count a test that returns early as passed. So a test may only do that after [`Need::is_met`] has
-//! said no, which makes sure that somebody hears of it.
+//! returned false, which reports the test as skipped or failed.
 
 use std::{
     env,
@@ -34,24 +34,24 @@ impl Need {
         if !is_present {
             // Test runners name the thread after the test.
             let thread = thread::current();
-            self.report(thread.name().unwrap_or("a test"), &Audience::of_this_run());
+            self.report(thread.name().unwrap_or("a test"), &Reporting::of_this_run());
         }
         is_present
     }
 
-    fn report(self, test: &str, audience: &Audience) {
+    fn report(self, test: &str, reporting: &Reporting) {
         let Need { what, cure } = self;
         // Each line is written at once, so that those of concurrent tests do not mix.
-        let written = match audience {
-            Audience::Ci => panic!("this test needs {what}, and with CI=true no test is skipped: {cure}"),
-            Audience::None => panic!("this test needs {what}: {cure}, or let scripts/test skip it"),
-            Audience::List(path) => File::options()
+        let written = match reporting {
+            Reporting::Ci => panic!("this test needs {what}, and with CI=true no test is skipped: {cure}"),
+            Reporting::None => panic!("this test needs {what}: {cure}, or let scripts/test skip it"),
+            Reporting::List(path) => File::options()
                 .create(true)
                 .append(true)
                 .open(path)
                 .and_then(|mut list| list.write_all(format!("{what}\t{cure}\t{test}\n").as_bytes())),
             // `cargo test` would hide the output of `eprintln!`.
-            Audience::Terminal => {
+            Reporting::Terminal => {
                 io::stderr().write_all(format!("SKIPPED {test}, which needs {what}: {cure}\n").as_bytes())
             }
         };
@@ -60,7 +60,7 @@ impl Need {
 }
 
 /// Who learns that a test was skipped.
-enum Audience {
+enum Reporting {
     Ci,
     /// `scripts/test`, which counts the lines of this file.
     List(PathBuf),
@@ -69,16 +69,16 @@ enum Audience {
     None,
 }
 
-impl Audience {
-    fn of_this_run() -> Audience {
+impl Reporting {
+    fn of_this_run() -> Reporting {
         if env::var_os("CI").is_some_and(|ci| ci == "true") {
-            Audience::Ci
+            Reporting::Ci
         } else if let Some(list) = env::var_os(LIST) {
-            Audience::List(list.into())
+            Reporting::List(list.into())
         } else if env::var_os("NEXTEST").is_some() {
-            Audience::None
+            Reporting::None
         } else {
-            Audience::Terminal
+            Reporting::Terminal
         }
     }
 }
@@ -97,7 +97,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("skipped");
         for test in ["one", "other"] {
-            DOCKER.report(test, &Audience::List(path.clone()));
+            DOCKER.report(test, &Reporting::List(path.clone()));
         }
         assert_eq!(
             std::fs::read_to_string(path).unwrap(),
@@ -108,13 +108,13 @@ mod tests {
     #[test]
     #[should_panic(expected = "needs Docker, and with CI=true no test is skipped: install it")]
     fn nothing_is_skipped_in_ci() {
-        DOCKER.report("one", &Audience::Ci);
+        DOCKER.report("one", &Reporting::Ci);
     }
 
     #[test]
     #[should_panic(expected = "cannot report that this test needs Docker")]
     fn a_test_fails_if_it_cannot_be_listed() {
         let dir = tempfile::tempdir().unwrap();
-        DOCKER.report("one", &Audience::List(dir.path().into()));
+        DOCKER.report("one", &Reporting::List(dir.path().into()));
     }
 }

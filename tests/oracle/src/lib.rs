@@ -56,7 +56,7 @@ pub fn is_at_least(minor: u32) -> bool {
 
 /// A running etcd of one node. Killed when dropped.
 pub struct Etcd {
-    /// Its address for clients, without a scheme.
+    /// The client address, without a scheme.
     pub address: String,
     child: Child,
     _data: TempDir,
@@ -114,7 +114,7 @@ impl Etcd {
 
 impl Drop for Etcd {
     fn drop(&mut self) {
-        // It may have exited already; then the requests have failed.
+        // Errors are ignored: if etcd has already exited, the test's requests have failed.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -46,7 +46,7 @@ async fn the_service_of_the_guide_is_scaled_to_three() {
         };
         numbers.map(replace).collect::<String>()
     };
-    let [service, start, look] = blocks()
+    let [service, start, inspect] = blocks()
         .take(3)
         .map(with_ports)
         .collect::<Vec<_>>()
@@ -59,7 +59,7 @@ async fn the_service_of_the_guide_is_scaled_to_three() {
     let shell = rig.script("shell", &script);
     all_answer(web, "/hello", &ports).await;
 
-    let seen = rig.output(&look).await;
+    let seen = rig.output(&inspect).await;
     let rows = rows(&seen);
     assert_eq!(rows.len(), 4, "{seen}");
     for port in ports {

@@ -1,4 +1,4 @@
-//! The life of the command. Signals go to the process group of `quorate announce`, as those of a terminal do.
+//! The lifecycle of `quorate announce` and its child. Signals go to the process group, as those from a terminal do.
 
 use std::time::Duration;
 

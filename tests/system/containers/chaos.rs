@@ -9,7 +9,7 @@ use crate::harness::{Execute, quorate};
 fn chaos(project: &Project, fault: &str, code: i32, words: &str) {
     let out = tempfile::tempdir().unwrap();
     let compose = project.command(&[]);
-    // So that it finds the same Compose.
+    // `quorate chaos` must find the same Compose as the test.
     let mut path = std::env::var("PATH").unwrap();
     if let Some(dir) = Path::new(compose.get_program())
         .parent()

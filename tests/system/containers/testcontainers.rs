@@ -22,7 +22,7 @@ fn testcontainers_waits_for_etcds_line() {
     let printed = Command::new("python3")
         .args(["-c", &code])
         .env("PYTHONPATH", library)
-        // Its helper that removes containers would have to be pulled.
+        // The image of Ryuk, which cleans up for Testcontainers, would have to be pulled.
         .env("TESTCONTAINERS_RYUK_DISABLED", "true")
         .run()
         .assert_success();

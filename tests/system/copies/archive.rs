@@ -1,3 +1,5 @@
+//! Continuous archiving: point-in-time restores, gaps, corruption and encryption.
+
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf};
 
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! The bad day, through the commands. `tests/sim/src/sites` has many more orders of events.
+//! Disaster recovery through the command line. `tests/sim/src/sites` covers many more orders of events.
 
 use kv_proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest, request_op::Request};
 

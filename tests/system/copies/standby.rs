@@ -1,3 +1,5 @@
+//! Standby clusters: replication, promotion, and fencing of the former primary.
+
 use std::{collections::BTreeSet, time::Duration};
 
 use futures::{StreamExt, stream};

@@ -1,4 +1,5 @@
-//! Damaged files. Three nodes heal. A single one serves the rest, or refuses and leaves it to `salvage`. None answers wrongly.
+//! Corrupts files. A cluster of three repairs itself. A single node serves the intact records, or refuses to run and needs
+//! `salvage`. No node may return wrong data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -163,7 +164,7 @@ async fn heals(rig: &mut Rig, kind: &str) -> Verdict<Outcome> {
     for _ in 0..2 {
         rig.start(&rig.all());
         let verdict = rig.verify().await;
-        // It could break the promises that it has forgotten.
+        // A member without its log or identity may refuse to run: it could contradict votes and acknowledgements that it lost.
         if !kind.starts_with("store") && rig.cluster.running() == [1, 2] {
             return rig.verify().await.map(|()| Outcome::MemberRefuses);
         }

@@ -1,4 +1,4 @@
-//! What can happen to a file, and which records that may cost.
+//! The kinds of file corruption, and the records that each may destroy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! Writes keys, leases and users, and knows what a node may answer afterwards.
+//! Writes keys, leases and users, and tracks the states that a node may return afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use kv_proto::etcdserverpb::{
 
 /// Each value begins with this byte, which makes it quick to find in a file.
 const MARK: u8 = 0xa5;
-/// So many bytes identify a value.
+/// The number of leading bytes that identify a value.
 pub(super) const HEAD_BYTES: usize = 16;
 /// A value of this size has a block to itself.
 pub(super) const LARGE_BYTES: usize = 9000;
@@ -154,7 +154,7 @@ impl Ledger {
         }
     }
 
-    /// Those that are certainly current.
+    /// The large values that are known to be current.
     pub(super) fn large_values(&self) -> impl Iterator<Item = &[u8]> {
         self.allowed
             .values()

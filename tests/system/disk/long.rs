@@ -1,4 +1,4 @@
-//! The long form: all cases, with a line for each and a summary.
+//! The full disk sweep: runs all cases, and prints a line for each and a summary.
 
 use std::cell::RefCell;
 use std::path::Path;

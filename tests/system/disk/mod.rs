@@ -24,7 +24,7 @@ enum Outcome {
     NotReached,
     /// All nodes serve everything.
     Whole,
-    /// The same, after a second fault during the recovery.
+    /// All nodes serve everything after a second fault during the recovery.
     WholeAfterTwo,
     /// All nodes serve everything, but one has got over an I/O error without showing it.
     WholeUnreported,
@@ -32,7 +32,7 @@ enum Outcome {
     ServesRest,
     /// A single node refuses to run, and `salvage` has got everything.
     SalvagedAll,
-    /// The same for all but the damaged records.
+    /// A single node refuses to run, and `salvage` recovers all but the damaged records.
     SalvagedRest,
     /// A member without its log or its identity refuses to run, and the others serve everything.
     MemberRefuses,

@@ -1,4 +1,4 @@
-//! A fault at one file operation, and another during the recovery. Nothing may be lost, and nobody does more than start processes.
+//! Fails one file operation, and another during the recovery. No data may be lost, and restarts must be enough to recover.
 
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ pub(super) async fn run(
     let rig = &mut bench.rig;
     let victims = phase.victims(rig);
     let disks: Vec<_> = victims.iter().map(|at| rig.disks[*at].clone()).collect();
-    let first = strike(&disks, point, tail.unwrap_or(TAIL), phase.run(rig)).await?;
+    let first = run_with_fault(&disks, point, tail.unwrap_or(TAIL), phase.run(rig)).await?;
     if point.fault != Fault::Kill && phase != Phase::Stop {
         go_on(rig)
             .await
@@ -59,7 +59,7 @@ pub(super) async fn run(
     let is_absorbed = first.is_some() && point.fault == Fault::Io && phase != Phase::Stop;
     let is_unreported = is_absorbed && timeout(tail.unwrap_or(TAIL), until_reported(rig)).await.is_err();
     rig.kill(&victims);
-    let second = strike(&disks, again, tail.unwrap_or_default(), Phase::Start.run(rig)).await?;
+    let second = run_with_fault(&disks, again, tail.unwrap_or_default(), Phase::Start.run(rig)).await?;
     rig.kill(&victims);
     rig.start(&victims);
     rig.verify()
@@ -73,8 +73,8 @@ pub(super) async fn run(
     })
 }
 
-/// Does work on disks that fail at a point, and mends them. Returns the operation that has failed.
-async fn strike(
+/// Runs `work` on disks that fail at `point`, and then clears the fault. Returns the operation that failed.
+async fn run_with_fault(
     disks: &[FaultyDisk],
     point: &Point,
     tail: Duration,
@@ -99,7 +99,7 @@ async fn strike(
     } else if disks.iter().any(|disk| disk.hit().is_none()) {
         sleep(LASTS).await;
     }
-    disks.iter().for_each(FaultyDisk::mend);
+    disks.iter().for_each(FaultyDisk::clear_fault);
     Ok(hit())
 }
 

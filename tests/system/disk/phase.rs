@@ -1,4 +1,4 @@
-//! The pieces of work whose file operations are swept.
+//! The activities of a node, such as startup and compaction, whose file operations a sweep makes fail.
 
 use kv_proto::etcdserverpb::CompactionRequest;
 
@@ -16,10 +16,10 @@ pub(super) enum Phase {
     Flush,
     /// With `defrag`.
     Compact,
-    /// The same for a store with a dictionary.
+    /// Like `Compact`, for a store with a compression dictionary.
     Recompress,
     SaveIndex,
-    /// From 3 to 4.
+    /// The upgrade from store format 3 to 4.
     Format,
     /// The first start on a store as 0.1.2 leaves it.
     NoManifest,
@@ -108,7 +108,7 @@ async fn start_until(rig: &mut Rig, nodes: &[usize], line: &str) -> Verdict {
 }
 
 async fn compact(rig: &mut Rig) -> Verdict {
-    let client = rig.patient_client();
+    let client = rig.long_timeout_client();
     let revision = client
         .status(rig.url(0))
         .await

@@ -60,7 +60,7 @@ impl Bench {
         let rig = &mut self.rig;
         rig.kill(&rig.all());
         for (at, image) in prepared.images.iter().enumerate() {
-            rig.disks[at].mend();
+            rig.disks[at].clear_fault();
             image.restore(&rig.data_dir(at));
             std::fs::write(rig.data_dir(at).with_extension("log"), "").unwrap();
         }
@@ -163,7 +163,7 @@ async fn purge_logs(rig: &mut Rig) -> Verdict {
 }
 
 async fn write_text(rig: &mut Rig) -> Verdict {
-    let client = rig.patient_client();
+    let client = rig.long_timeout_client();
     let key = |number| format!("key-text-{number}");
     for number in 0..400 {
         let value = [noise(-2, 3000), noise(1000 + number, 50)].concat();
@@ -193,7 +193,7 @@ pub(super) async fn write_ballast(rig: &mut Rig, mebibytes: usize) -> Verdict {
 
 async fn put_unchecked(rig: &mut Rig, key: Bytes, value: Bytes) -> Verdict {
     let request = put_request(key, value);
-    let client = rig.patient_client();
+    let client = rig.long_timeout_client();
     rig.until("a write", async |_| {
         client.put(request.clone()).await.map(drop).map_err(text)
     })

@@ -16,8 +16,8 @@ pub(super) fn binary() -> PathBuf {
     setting("BINARY").unwrap_or_else(|| QUORATE.into())
 }
 
-/// How long anything may take that must happen.
-pub(super) fn patience() -> Duration {
+/// Timeout for each step of a case.
+pub(super) fn step_timeout() -> Duration {
     Duration::from_secs(setting("PATIENCE").unwrap_or(60))
 }
 
@@ -68,11 +68,11 @@ impl Rig {
         &self.cluster.members[at].client_url
     }
 
-    /// A client of the nodes that run.
-    pub(super) fn patient_client(&self) -> Client {
+    /// A client of the running nodes that waits up to [`step_timeout`].
+    pub(super) fn long_timeout_client(&self) -> Client {
         let mut config = Config::new(self.cluster.running().into_iter().map(|at| self.url(at)));
-        config.request_timeout = patience();
-        config.dial_timeout = patience();
+        config.request_timeout = step_timeout();
+        config.dial_timeout = step_timeout();
         Client::new(config).unwrap()
     }
 
@@ -107,7 +107,7 @@ impl Rig {
 
     pub(super) async fn stop(&mut self) {
         let running = self.cluster.nodes.iter_mut().filter(|node| node.is_started());
-        futures::future::join_all(running.map(|node| node.terminate(patience()))).await;
+        futures::future::join_all(running.map(|node| node.terminate(step_timeout()))).await;
     }
 
     /// Fails if a node that was started has ended.
@@ -136,7 +136,7 @@ impl Rig {
             self.check()?;
             match attempt(self).await {
                 Ok(result) => return Ok(result),
-                Err(error) if began.elapsed() > patience() => {
+                Err(error) if began.elapsed() > step_timeout() => {
                     return Err(format!("waited in vain for {what}: {error}"));
                 }
                 Err(_) => tokio::time::sleep(POLL + began.elapsed() / 10).await,

@@ -1,4 +1,4 @@
-//! What an operator does with the damaged directory of a single node.
+//! Recovers the damaged directory of a single node with `quorate salvage`, as an operator would.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::image::{Image, remove};
 use super::ledger::{Item, read_all};
-use super::rig::{Rig, binary, patience, text};
+use super::rig::{Rig, binary, step_timeout, text};
 use super::{Outcome, Verdict};
 
 const WHOLE: i32 = 0;
@@ -38,7 +38,7 @@ pub(super) async fn check(rig: &mut Rig, damaged: &BTreeSet<Item>) -> Verdict<Ou
     .await?;
     rig.start(&[0]);
     rig.ready().await?;
-    let seen = read_all(&rig.patient_client()).await.map_err(text)?;
+    let seen = read_all(&rig.long_timeout_client()).await.map_err(text)?;
     if code == PARTIAL {
         // Replayed from the log, the deletion of a lost key takes no revision, so later writes get lower ones.
         rig.ledger.forget_revisions();
@@ -88,7 +88,7 @@ fn admits(report: &Value, item: &Item, is_restored: bool) -> bool {
 async fn quorate(dir: &Path, args: &[&str], codes: &[i32]) -> Verdict<(i32, String)> {
     let mut command = tokio::process::Command::new(binary());
     command.args(args).current_dir(dir).env_clear().kill_on_drop(true);
-    let output = tokio::time::timeout(patience(), command.output()).await;
+    let output = tokio::time::timeout(step_timeout(), command.output()).await;
     let output = output.map_err(|_| format!("{args:?} hangs"))?.unwrap();
     let report = String::from_utf8_lossy(&output.stdout).into_owned();
     match output.status.code() {

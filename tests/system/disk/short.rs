@@ -1,10 +1,10 @@
-//! The short form: cases that every run reaches, however busy the machine is.
+//! The short disk sweep: cases whose fault occurs in every run, however busy the machine is.
 
 use super::damage::{self, Damage, LOG, VALUES, When};
 use super::harm::Harm;
 use super::phase::Phase;
 use super::prepared::Bench;
-use super::rig::patience;
+use super::rig::step_timeout;
 use super::{Outcome, operations};
 use crate::harness::{Fault, Point};
 
@@ -24,7 +24,7 @@ async fn survives(size: usize, cases: &[(Phase, Fault, &str, &str)]) {
             phase,
             &point,
             &again,
-            Some(patience()),
+            Some(step_timeout()),
         ))
         .await;
         assert_eq!(verdict, Ok(Outcome::WholeAfterTwo), "{phase:?} {point}");

@@ -1,4 +1,4 @@
-//! Restored, empty and foreign disks that must cost no write.
+//! Members that start with restored, empty or foreign disks must not cause the loss of a write.
 
 use super::rig::{MAJORITY_AGREES, Rig, in_manual};
 use crate::harness::{DEADLINE, Launcher, eventually, put};

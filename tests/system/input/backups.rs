@@ -1,4 +1,4 @@
-//! Backups that are packed or come through a pipe, and files that are none.
+//! Backups that are compressed, archived or piped, and files that are not backups.
 
 use std::fs;
 use std::io::{self, Read, Write};

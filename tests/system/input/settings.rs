@@ -339,7 +339,7 @@ async fn a_balancer_takes_the_same_forms() {
     ];
     let variables: Vec<_> = variables.iter().map(String::as_str).chain(others).collect();
     let balancer = machine.start(&variables, &["balancer"]);
-    // It only listens there with --web-routes.
+    // The balancer only listens on the HTTP port with --web-routes.
     eventually("the HTTP port", || async {
         let response = reqwest::get(format!("http://127.0.0.1:{}/", port + 1)).await;
         response.map_err(|error| format!("{error}: {}", balancer.log()))

@@ -1,4 +1,4 @@
-//! The form of a server's log, where it goes, and its limit.
+//! The format, destinations and rate limit of a server's log.
 
 use std::{fs, path::Path};
 
@@ -29,7 +29,7 @@ async fn fail_a_handshake(port: u16) {
     };
     let mut stream = eventually("the port", connect).await;
     stream.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
-    // It may be reset.
+    // The server may reset the connection.
     let _ = stream.read_to_end(&mut Vec::new()).await;
 }
 

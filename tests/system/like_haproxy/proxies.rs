@@ -154,7 +154,7 @@ impl<'a> Proxies<'a> {
     }
 }
 
-/// Its ports for HTTP, for stats and for clients of the store begin at `port`.
+/// Starts a balancer whose ports for HTTP, for stats and for clients of the store begin at `port`.
 fn start_balancer(dir: &Path, node: &str, port: u16) -> Process {
     let args = [
         "balancer".to_owned(),

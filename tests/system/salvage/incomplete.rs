@@ -1,4 +1,4 @@
-//! Incomplete data says so: interrupted restores, partial backups, unfinished migrations, and the backups of lost data.
+//! Incomplete data is reported: interrupted restores, partial backups, unfinished migrations, and the backups of lost data.
 
 use std::{fs, process::Command};
 
@@ -227,7 +227,7 @@ async fn the_target_of_an_unfinished_migration_does_not_pass_for_complete() {
     let mut config = Config::new([rig.client.clone()]);
     config.request_timeout = DEADLINE;
     let client = Client::new(config).unwrap();
-    // These changes have no effect the second time.
+    // Retrying is safe, because the changes are idempotent.
     let send = async |change: StandbyChange| {
         eventually("the change is applied", || async {
             let sent = client.change_standby(change.to_bytes().unwrap().into()).await;

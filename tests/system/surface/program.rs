@@ -1,4 +1,4 @@
-//! Runs the program that is observed.
+//! Runs the binary whose public surface is checked.
 
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};

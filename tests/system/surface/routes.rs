@@ -185,7 +185,7 @@ impl Observer {
             }
             let source = format!("{name} {method} {path} -> {status}");
             let json = json_of(response).await;
-            // Its fields depend on the moment. `reports` waits for each of them.
+            // The fields of the cluster report depend on the cluster's state. `reports` waits for each of them.
             if path != "/v1/cluster" {
                 self.fields.extend(fields::of(&source, &json));
             }
@@ -285,7 +285,7 @@ async fn routes_and_their_fields_remain() {
         .get_once_there(&node.server, "/v1/cluster/revisions", &["[].revision"])
         .await;
     observer.watch(&node.server).await;
-    // A node counts requests only while someone looks, so each look needs a new one.
+    // A node counts requests only while its usage is being polled, so each poll needs a new request.
     let usage = async || {
         send(&node.server, "GET", "/v1/kv/b/c", "", "").await;
         node.server.json("/v1/cluster/usage").await

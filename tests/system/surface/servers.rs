@@ -95,7 +95,7 @@ impl Node {
         self.client_as(&program::path(), words)
     }
 
-    /// The same under another name of the program.
+    /// A client command for this node that runs `program`, such as a link to the binary.
     pub(super) fn client_as(&self, program: &Path, words: &str) -> Run {
         Run::of(program, self.dir(), words)
             .variable("ETCDCTL_ENDPOINTS", &self.server.address)

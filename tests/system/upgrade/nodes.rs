@@ -10,7 +10,7 @@ use crate::harness::{Cluster, DEADLINE, Execute, Launcher, eventually, quorate};
 pub(super) const ROOT: &str = "root:root-secret";
 /// The questions about data, as opposed to members.
 pub(super) const DATA: [&str; 4] = ["get", "lease", "user", "role"];
-/// The same, and the history with its times and authors.
+/// The commands of [`DATA`], and the history with its times and authors.
 pub(super) const DATA_AND_HISTORY: [&str; 5] = ["get", "lease", "user", "role", "history"];
 /// Part of the error with which a standby rejects a request.
 const IS_STANDBY: &str = "is a standby";
@@ -60,7 +60,7 @@ impl Nodes {
             eventually("a ready node", || {
                 self.cluster.nodes[index].check();
                 let answer = match self.ask(index, &["get", "greeting"]) {
-                    // It says so once it has applied its whole log.
+                    // A standby returns this error once it has applied its whole log.
                     Err(error) if self.is_standby && error.contains(IS_STANDBY) => Ok(()),
                     answer => answer.map(drop),
                 };
@@ -80,7 +80,7 @@ impl Nodes {
         run(&self.cluster.members[index].client_url, self.user, words)
     }
 
-    /// The same for a command that must succeed, and print JSON.
+    /// Runs a client command that must succeed against one node, and parses its JSON output.
     pub(super) fn json(&self, index: usize, words: &[&str]) -> Value {
         let answer = self.ask(index, &[words, &["-w", "json"]].concat()).unwrap();
         serde_json::from_str(&answer).unwrap()

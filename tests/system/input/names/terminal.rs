@@ -1,4 +1,4 @@
-//! What the command line prints about names.
+//! How the command line escapes names that it prints.
 
 use super::{SHELLS, Store, generated};
 use crate::harness::{DEADLINE, Execute, QUORATE, free_ports};

@@ -170,7 +170,7 @@ impl Case {
         }
     }
 
-    fn is_sound(&self) -> bool {
+    fn is_valid(&self) -> bool {
         matches!(
             self.twist,
             Twist::None | Twist::Intermediate | Twist::MixedIntermediate
@@ -273,7 +273,7 @@ async fn judges_clients(program: &str, versions: Versions) {
         for &version in versions {
             assert_eq!(
                 answers(port, &ca, case, version),
-                case.is_sound() || case.twist == Twist::WrongHost,
+                case.is_valid() || case.twist == Twist::WrongHost,
                 "{:?}, {:?}, {version:?}",
                 case.form,
                 case.twist
@@ -328,7 +328,7 @@ async fn judges_servers(program: &str, versions: Versions) {
             .unwrap()
             .complete_io(&mut socket);
         // Version 1 has no alternative names, so it is never valid for a host.
-        let expected = case.is_sound() && case.form != Form::Version1;
+        let expected = case.is_valid() && case.form != Form::Version1;
         assert_eq!(
             handshake.is_ok(),
             expected,
@@ -404,7 +404,7 @@ async fn all_programs_work_with_unusual_certificates() {
 async fn every_list_of_a_ca_counts() {
     let (shell, ca) = with_ca();
     save(&shell, "server", &Owner::new("server", Form::Plain), &ca);
-    let [sound, revoked] = [Twist::None, Twist::Revoked].map(|twist| Case::new(&ca, Form::Plain, twist));
+    let [valid, revoked] = [Twist::None, Twist::Revoked].map(|twist| Case::new(&ca, Form::Plain, twist));
     let lists = [ca.revokes(&[]), ca.revokes(&[revoked.revoked.as_ref().unwrap()])];
     shell.write(
         "ca.crl",
@@ -416,7 +416,7 @@ async fn every_list_of_a_ca_counts() {
         "--cert-file server.pem --key-file server.key --trusted-ca-file ca.pem --client-crl-file ca.crl";
     let (node, port) = shell.member("quorate node", "https", flags);
     let serves = || {
-        answers(port, &ca, &sound, &TLS13)
+        answers(port, &ca, &valid, &TLS13)
             .then_some(())
             .ok_or_else(|| node.log_tail())
     };

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::harness::free_ports;
 
-/// The same text in the ways in which editors, shells and templates leave it.
+/// Variants of `text` as editors, shells and templates save it.
 fn layouts(text: &str) -> Vec<(&'static str, Vec<u8>)> {
     let big_endian = utf16(text)
         .chunks(2)

@@ -68,7 +68,7 @@ impl Owner {
         self.params.custom_extensions.push(extension);
     }
 
-    /// Its certificate in DER.
+    /// The certificate of this owner in DER, signed by `ca`.
     pub(super) fn issued_by(&self, ca: &Owner) -> Vec<u8> {
         let issuer = Issuer::from_params(&ca.params, &ca.key);
         let certificate = self.params.signed_by(&self.key, &issuer).unwrap().der().to_vec();
