@@ -1,4 +1,5 @@
-//! Records that one member gives to another. They travel one by one, because members differ in their blocks and dictionaries.
+//! The records that members exchange for `repair`. Whole blocks cannot be sent, because each member has its own block boundaries
+//! and compression dictionaries.
 //!
 //! ```text
 //! page = checksum, { revision, bytes of the value that are left out varint, length varint, record }*
@@ -24,17 +25,17 @@ const PAGE_BYTES: usize = 2 << 20;
 /// Takes the place of a key in the checksum.
 const SEAL: &[u8] = b"records";
 
-/// Some of the records that a member has asked for.
+/// One response to a peer's request for records.
 #[derive(Debug)]
 pub struct Page {
-    /// For [`Copies::add`].
+    /// The encoded records, which [`Copies::add`] decodes.
     pub bytes: Bytes,
     /// Where the next page begins, unless this is the last.
     pub next: Option<Revision>,
 }
 
 impl Page {
-    /// The records of ascending spans that an engine has and can read.
+    /// Reads the first page of the records in ascending `spans`. Skips damaged blocks.
     pub(crate) fn read(
         engine: &dyn Engine,
         dictionaries: &Dictionaries,
@@ -65,7 +66,7 @@ impl Page {
     }
 }
 
-/// The records of the block of a revision.
+/// Reads and decompresses the block that covers revision `at`.
 pub(crate) fn unpack(
     engine: &dyn Engine,
     dictionaries: &Dictionaries,
@@ -89,7 +90,7 @@ fn put(at: Revision, encoded: &[u8], with_values: bool, payload: &mut Vec<u8>) -
     Ok(())
 }
 
-/// Records from other members, each with the number of bytes that its value lacks.
+/// Encoded records fetched from peers, each with the number of value bytes that the peer omitted.
 #[derive(Debug, Clone, Default)]
 pub struct Copies(BTreeMap<Revision, (Bytes, usize)>);
 
@@ -97,7 +98,7 @@ impl Copies {
     /// Adds the records of a [`Page`].
     ///
     /// # Errors
-    /// If it is not one.
+    /// If the page is damaged or malformed.
     pub fn add(&mut self, page: &Bytes) -> Result<(), StoreFault> {
         let payload = codec::unseal(SEAL, page)?;
         let input = &mut &payload[..];
@@ -118,13 +119,13 @@ impl Copies {
         self.0.len()
     }
 
-    /// An encoded record with its whole value.
+    /// The encoded record at a revision, unless it is absent or its value was omitted.
     pub(crate) fn whole(&self, at: Revision) -> Option<Bytes> {
         let (encoded, left_out) = self.0.get(&at)?;
         (*left_out == 0).then(|| encoded.clone())
     }
 
-    /// What the index needs of the records of a span.
+    /// The records of a span without their values, which suffices to build the key index.
     pub(crate) fn heads(&self, span: Span) -> impl Iterator<Item = (Revision, RecordHead<'_>)> {
         self.0.range(span).map(|(at, (encoded, left_out))| {
             let mut head = RecordView::decode(encoded).expect("`add` has decoded it").head();

@@ -1,4 +1,6 @@
-//! What is known to be damaged in an open store. It is not stored: after a start, reads and the scrub find it again.
+//! Tracks the damaged engine values (*pieces*) of an open store until `repair` has fixed them.
+//!
+//! The list is not persisted: after a restart, reads and the scrub find the damage again.
 
 use std::collections::BTreeMap;
 
@@ -7,17 +9,17 @@ use kv_core::Revision;
 
 use crate::{codec::Key, walk::Span};
 
-/// Further pieces are found again once these are repaired.
+/// Maximum number of tracked pieces. Further ones are found again after these are repaired.
 const PIECES_MAX: usize = 1 << 16;
 
 /// The damaged pieces of a store.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
-    /// What is wrong, by the key in the engine. A block can be listed under any of its revisions.
+    /// The error message of each piece, by engine key. A block can be listed under any of its revisions.
     pieces: BTreeMap<Bytes, String>,
-    /// What a reader has met that does not know where.
+    /// The error message of a reader that could not tell which piece is damaged.
     unlocated: Option<String>,
-    /// Damage is rarely alone, so the first finding calls for verifying everything.
+    /// Set by the first finding. Damage tends to affect several pieces, so the whole store should be verified.
     wants_search: bool,
 }
 
@@ -34,7 +36,7 @@ impl Findings {
         self.note(Key::Block(at).to_bytes(), why);
     }
 
-    /// Notes damage at an unknown place, unless a known piece may explain it.
+    /// Records damage at an unknown location, unless a known piece may explain it.
     pub(crate) fn suspect(&mut self, why: &str) {
         if self.pieces.is_empty() {
             self.wants_search = true;
@@ -46,7 +48,7 @@ impl Findings {
         self.wants_search
     }
 
-    /// Everything has been verified, so all damage is among the pieces.
+    /// Records that a full search has finished, so that all damage is located.
     pub(crate) fn searched(&mut self) {
         self.wants_search = false;
         self.unlocated = None;
@@ -80,7 +82,7 @@ impl Findings {
         self.pieces.len()
     }
 
-    /// What is wrong with the first piece.
+    /// The error message of the first piece, or else of damage that is not located yet.
     pub(crate) fn first(&self) -> Option<&String> {
         self.pieces.values().next().or(self.unlocated.as_ref())
     }

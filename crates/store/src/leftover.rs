@@ -1,8 +1,8 @@
 //! Records that a sweep has removed from the index and the tally, but could not take out of their damaged block.
 //!
-//! The block may become readable again, and a put that has outlived its deletion would bring the key back. So each has a marker
-//! until the block is repaired: a start skips those records, and no snapshot is sent. A marker is only a key, which the engine
-//! keeps twice.
+//! The block may become readable again, and a put that outlived its deletion would resurrect the key. Each such record therefore
+//! has a marker until the block is repaired: loading skips marked records, and no snapshot is sent. A marker is only a key, which
+//! the engine stores in both its index and its manifest.
 
 use std::{collections::BTreeSet, ops::Bound};
 
@@ -15,10 +15,10 @@ use crate::{
     walk::{END, Span},
 };
 
-/// Above every [`codec::Key`], where earlier releases do not look.
+/// Sorts above every [`codec::Key`], so that earlier releases ignore the markers.
 const PREFIX: u8 = 0x20;
 
-/// What is wrong with a block that has such records.
+/// The damage message for a block with marked records.
 pub(crate) const WHY: &str = "a block that a sweep could not read";
 
 fn key_of(at: Revision) -> Bytes {

@@ -9,7 +9,7 @@
 //! The log is authoritative; the store is derived from it. After a crash the store contains the state at some
 //! applied point, at or after the last durable one, and the remaining entries are replayed from the log.
 //! Damage is detected: every value has a checksum, and records and metadata have a tally. Damaged data is
-//! never served; a node repairs it with records from other members.
+//! never served; a node repairs it with records from other members, as `repair` describes.
 //!
 //! Not part of this crate: the log, Raft's own state and the meaning of metadata (both are stored as opaque
 //! bytes), watches, and deciding when to sync, sweep, scrub or take snapshots.

@@ -6,7 +6,7 @@
 //!
 //! With a saved index, most blocks are not read. Their tally still proves that none is missing, which a scan would not notice.
 //!
-//! A damaged block is passed over, or replaced by copies from other members. The tally of records then shows whether the state is complete.
+//! A damaged block is skipped, or replaced by records from peers. The tally of records then shows whether the state is complete.
 
 use std::{
     collections::BTreeSet,
@@ -75,7 +75,7 @@ pub(crate) struct Contents {
 }
 
 impl Contents {
-    /// Removes what [`read`] has done without.
+    /// Deletes from the engine the data that [`read`] discarded.
     pub(crate) fn tidy(&mut self, engine: &dyn Engine) -> Result<(), StoreFault> {
         let mut batch = std::mem::take(&mut self.discarded);
         if batch.is_empty() {
@@ -129,7 +129,7 @@ pub(crate) fn read(
     )
 }
 
-/// Like [`read`], with copies of the records of damaged blocks. If it fails, `gaps` says which records it needs.
+/// Like [`read`], with records from peers in place of damaged blocks. On failure, `gaps` has the revisions that are needed.
 pub(crate) fn read_with(
     engine: &dyn Engine,
     durable_index: u64,
@@ -264,7 +264,8 @@ impl Source<'_> {
         ))
     }
 
-    /// Guesses which of too many copies this store had swept: the oldest garbage, because a sweep goes by revision.
+    /// Peers may have sent records that this store had swept. Guesses that these are the oldest garbage, because sweeps remove in
+    /// revision order, and drops them.
     fn without_swept(&self, restoring: Restoring, copies: &Copies) -> Result<Copies, StoreFault> {
         let surplus = restoring.tally.records - self.meta.tally.records;
         let state = self.finish(restoring.restorer)?;

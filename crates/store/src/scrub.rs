@@ -1,10 +1,10 @@
-//! Finds damage while the store is open, and remembers it.
+//! The scrub: verifies the checksums of all stored values in the background, and records damage for `repair`.
 //!
 //! A start does not read all values, and a read verifies only those that it needs. The scrub verifies all of them, a
 //! slice at a time, so that damage is found while other members still have a good copy. Every value has the same
 //! envelope, so the scrub need not know what it reads.
 //!
-//! It bypasses the cache of values, but not the kernel's. That verifies what a client would get, and the kernel
+//! The scrub bypasses the value cache, but not the kernel's page cache. It thus verifies what a client would get, and the kernel
 //! evicts pages that were read only once before those that are in use.
 
 use std::ops::Bound;
@@ -30,8 +30,8 @@ const PAIR_BYTES_MIN: u64 = 256;
 pub struct Scrub {
     /// The last key that was verified.
     done: Option<Bytes>,
-    /// The last key of the current group, which are the keys with the same first byte, as of when the pass came to it.
-    /// The pass does not follow keys that are appended later, or it might never end.
+    /// The last key of the current group (the keys with the same first byte) at the time the pass entered the group. Keys
+    /// appended later are skipped, or the pass might never end.
     until: Option<Bytes>,
     bytes: u64,
 }
@@ -120,12 +120,12 @@ fn checksum(key: &Bytes, value: Result<Bytes, StoreFault>) -> Result<(), StoreFa
     Ok(codec::unseal(key, &value?).map(drop)?)
 }
 
-/// Whether there is new damage, whose extent a [`search`] should find out. Never blocks on the disk.
+/// Whether new damage was found, so that a [`search`] should determine its extent. Never blocks on the disk.
 pub fn wants_search(store: &Store) -> bool {
     store.live().findings.lock().wants_search()
 }
 
-/// Like [`Store::scrub_step`], but it only notes damage, and also decompresses blocks, whose dictionary may be lost.
+/// Like [`Store::scrub_step`], but records damage without failing. Also decompresses blocks, to detect a lost dictionary.
 ///
 /// # Errors
 /// If the engine has failed.
@@ -161,7 +161,7 @@ impl Live {
         why.map_or(Ok(()), |why| Err(StoreFault::Damaged(why.clone())))
     }
 
-    /// Lets [`Store::damage`] report a fault that a reader has met, if it is damage.
+    /// Returns a reader's fault unchanged. If the fault is damage, records it for [`Store::damage`].
     pub(crate) fn witness(&self, fault: StoreFault) -> StoreFault {
         if let StoreFault::Damaged(what) = &fault {
             self.findings.lock().suspect(what);

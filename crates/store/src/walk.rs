@@ -1,4 +1,4 @@
-//! Finds the way through an engine in which some values cannot be read.
+//! Iterates over an engine's keys and blocks without stopping at unreadable values.
 
 use std::ops::{Bound, Range};
 
@@ -40,10 +40,10 @@ pub(crate) fn overlap(spans: &[Span], other: &Span) -> bool {
     spans.get(next).is_some_and(|span| span.start < other.end)
 }
 
-/// What is known of a block without reading it.
+/// The revision range and size of a block, which are known even if the block is unreadable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Place {
-    /// From its key to that of the next block.
+    /// From the block's key to the next block's key.
     pub(crate) span: Span,
     pub(crate) stored_bytes: u64,
 }
@@ -96,7 +96,7 @@ pub(crate) fn last_key(engine: &dyn Engine, range: KeyRange<'_>) -> Result<Optio
     }
 }
 
-/// Like [`Engine::scan`], but a value that cannot be read comes with its key, and does not end it.
+/// Like [`Engine::scan`], but yields an unreadable value as an error beside its key, and continues.
 pub(crate) fn pairs(
     engine: &dyn Engine,
     mut from: Bound<Bytes>,
@@ -121,7 +121,7 @@ pub(crate) fn pairs(
     })
 }
 
-/// Separates damage, which the caller can get around, from other faults.
+/// Separates damage (the inner error), which the caller can handle, from other faults (the outer error).
 pub(crate) fn intact<T>(read: Result<T, StoreFault>) -> Result<Result<T, String>, StoreFault> {
     match read {
         Err(StoreFault::Damaged(why)) => Ok(Err(why)),

@@ -1,8 +1,8 @@
-//! Writes damaged blocks again.
+//! Rewrites damaged blocks from records in memory and records fetched from peers.
 //!
-//! Unless a sweep has a backlog, the index has exactly the records that the tally counts. A new block gets exactly those, so neither
-//! that tally nor the saved index changes. That includes garbage: if all peers have swept it, the repair waits for our own sweep,
-//! which knows whether an open snapshot still needs it.
+//! Unless a sweep has a backlog, the key index lists exactly the records that `meta::Tally` counts. The new block gets exactly
+//! those records, so neither that tally nor the saved index changes. Compacted records that are not swept yet are needed too. If
+//! all peers have swept them, the repair waits for the local sweep, which knows whether an open snapshot still needs them.
 
 use std::{collections::BTreeMap, ops::Bound};
 
@@ -23,14 +23,15 @@ use crate::{
     walk::{self, Place, Span, after, intact, only, overlap},
 };
 
-/// Limits of the blocks of a step. All their records are in memory, and sweeps wait meanwhile.
+/// Limits on the blocks repaired in one step. All their records are held in memory, and sweeps wait for the step.
 const BLOCKS_MAX: usize = 512;
 const STORED_BYTES_MAX: u64 = 16 << 20;
-/// Keys that are examined while the state is locked once.
+/// Keys examined per acquisition of the state's lock.
 const KEYS_PER_LOCK: usize = 4096;
-/// Keys in [`Progress::keys`].
+/// Maximum length of [`Progress::keys`].
 const NAMED_KEYS_MAX: usize = 100;
 
+/// Repairs the next damaged blocks from revision `from` on. `may_save` is false if the store's format has no saved index.
 pub(super) fn repair(
     live: &Live,
     from: Revision,
@@ -55,6 +56,7 @@ pub(super) fn repair(
             [place.span.start, place.span.end].map(|at| writes.partition_point(|write| write.at() < at));
         repair_block(live, place, &writes[start..end], copies, progress)?;
     }
+    // A restart reads all blocks that are newer than the saved index, and could not load the store if one were still damaged.
     let is_uncovered = writes.last().is_some_and(|write| write.at().main > covered);
     if may_save && is_uncovered && !progress.wanted.is_empty() {
         save_whole(live, &mut upkeep)?;
@@ -62,10 +64,10 @@ pub(super) fn repair(
     Ok(())
 }
 
-/// The damaged blocks, which are then listed once each, and the revision through which the index is saved.
+/// Returns the damaged blocks, and the revision through which the index is saved. Also merges the findings into one per block.
 fn locate(live: &Live) -> Result<(Vec<Place>, i64), StoreFault> {
     let findings = live.findings.clone();
-    // On the writer's thread, because only there is the end of the last block known.
+    // Runs on the writer's thread, because only that thread knows where the last block ends.
     live.edit(move |edit| {
         let mut revisions = leftover::all(edit.engine)?;
         revisions.extend(findings.lock().blocks());
@@ -79,7 +81,7 @@ fn locate(live: &Live) -> Result<(Vec<Place>, i64), StoreFault> {
             findings.note(place.key(), &why);
             findings.forget_blocks(&(only(place.span.start).end..place.span.end));
         }
-        // Blocks before the first one have been removed since.
+        // Findings below the first located block refer to blocks that have since been removed.
         let gone = Revision::default()..places.first().map_or(walk::END, |place| place.span.start);
         findings.forget_blocks(&gone);
         leftover::unmark(edit.engine, &gone, edit.batch)?;
@@ -87,7 +89,7 @@ fn locate(live: &Live) -> Result<(Vec<Place>, i64), StoreFault> {
     })
 }
 
-/// How many of these blocks a step takes.
+/// The number of leading blocks that fit within the limits of one step.
 fn fitting(places: &[Place]) -> usize {
     let mut bytes = 0;
     let fits = |place: &&Place| {
@@ -98,7 +100,7 @@ fn fitting(places: &[Place]) -> usize {
     places.iter().take(BLOCKS_MAX).take_while(fits).count()
 }
 
-/// What the index has in these blocks, by revision.
+/// The writes that these blocks must contain according to the key index, sorted by revision.
 fn writes_in(live: &Live, places: &[Place]) -> Vec<Unswept> {
     let spans: Vec<Span> = places.iter().map(|place| place.span.clone()).collect();
     let wanted = |at| overlap(&spans, &only(at));
@@ -111,6 +113,7 @@ fn writes_in(live: &Live, places: &[Place]) -> Vec<Unswept> {
     writes
 }
 
+/// Rewrites one block if a matching record is available for each of `writes`. Otherwise adds the missing range to `progress`.
 fn repair_block(
     live: &Live,
     place: &Place,
@@ -118,6 +121,7 @@ fn repair_block(
     copies: &Copies,
     progress: &mut Progress,
 ) -> Result<(), StoreFault> {
+    // The read error may have been transient, so try the stored block first.
     let own = intact(own_records(live, place))?.unwrap_or_default();
     let reads_well = !own.is_empty() && own.keys().copied().eq(writes.iter().map(Unswept::at));
     if reads_well && leftover::within(&*live.engine, &place.span)?.is_empty() {
@@ -162,7 +166,7 @@ fn own_records(live: &Live, place: &Place) -> Result<BTreeMap<Revision, Bytes>, 
     Ok(owned.collect::<Result<_, _>>()?)
 }
 
-/// The encoded record of a deletion, or of a put that is in the cache.
+/// Encodes a record without reading its block: a deletion from the key index, or a put from the value cache.
 fn from_memory(live: &Live, write: &Unswept) -> Option<Bytes> {
     let record = if write.is_deletion() {
         Record::Delete {
@@ -176,7 +180,7 @@ fn from_memory(live: &Live, write: &Unswept) -> Option<Bytes> {
     Some(encoded.into())
 }
 
-/// Replaces a block; false if another job has changed it meanwhile.
+/// Replaces the block `old` with `records` in one batch. Returns false if another job has changed the block since it was located.
 fn replace(edit: Edit<'_>, old: &Place, records: &[(Revision, Bytes)]) -> Result<bool, StoreFault> {
     let key = old.key();
     let end = Key::Block(old.span.end).to_bytes();

@@ -1,11 +1,28 @@
-//! Repairs the damaged pieces of a store while it serves. The caller brings the records that only other members have.
+//! Repairs a damaged store while it keeps serving.
+//!
+//! A *piece* is one checksummed value in the engine. Most pieces are *blocks*, which hold the records (puts and deletions) of
+//! consecutive revisions. The key index in memory has the key, revision, version and length of every record, but not its value.
+//! It therefore tells what a damaged block must contain.
+//!
+//! This crate does no networking, so kv-node's `node::maintenance::repair` drives these steps:
+//!
+//! 1. **Detect.** A read, a sweep or the scrub fails to verify a block, and records it in `damage::Findings`. The node polls
+//!    [`pieces`], and runs a [`search`] for further damage.
+//! 2. **Plan.** [`step`] lists the block's records from the key index. It rebuilds deletions from the index, and takes puts from
+//!    the value cache. The remaining revisions are returned in [`Progress::wanted`].
+//! 3. **Fetch.** The node requests those revisions from a peer, which answers with [`lend`], and collects the pages in
+//!    [`Copies`]. A record never changes, so any member can supply it, without a leader or a quorum.
+//! 4. **Rewrite.** The next [`step`] checks each record against the key index. Once it has them all, it replaces the block in one
+//!    atomic batch, clears the finding, and syncs the engine.
+//!
+//! While any record is missing, the block is left untouched, and reads that need it fail. `salvage` recovers offline what is left
+//! of a store that no member can repair.
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | this one | what a node asks of a store |
-//! | `blocks` | writes a block again, with exactly the records that the index has for it |
-//! | `others` | everything else, which is in memory or dispensable |
-//! | `unloaded` | a store whose damage hides which keys it has |
+//! | `blocks` | steps 2 and 4 |
+//! | `others` | dictionaries, metadata and other pieces, which are repaired without a peer |
+//! | `unloaded` | a store whose key index cannot be built at startup |
 
 mod blocks;
 mod others;
@@ -33,18 +50,21 @@ pub use crate::{
 /// The result of a [`step`].
 #[derive(Debug, Default)]
 pub struct Progress {
-    /// The number of pieces that were written again or dropped.
+    /// The number of pieces that were rewritten or dropped.
     pub repaired: usize,
-    /// Ascending spans with the records that are still missing.
+    /// The revisions to fetch from a peer, as ascending spans.
     pub wanted: Vec<Span>,
-    /// Some of their keys, unless all are garbage, which the sweep will take care of.
+    /// A sample of the missing records' keys. Empty if all those records are compacted, in which case the sweep will remove them.
     pub keys: Vec<Bytes>,
-    /// Where the blocks begin that the step has left for another one.
+    /// The `from` of the next step, if this step reached its limit before the last damaged block.
     pub next: Option<Revision>,
 }
 
-/// Repairs what it can with these copies: a limited number of blocks from a revision on, and all other pieces. Pieces that read well
-/// again are forgotten. If a block stays damaged, the saved index is made to cover it, so that the store can still be opened.
+/// Repairs a limited number of blocks starting at revision `from`, and all other damaged pieces. `copies` holds the records
+/// fetched from peers so far, and may be empty.
+///
+/// A piece that has become readable again is only removed from the findings. If a block stays damaged, the saved index is
+/// extended to cover it, so that the store can still be opened.
 ///
 /// # Errors
 /// If the store cannot write.
@@ -64,7 +84,7 @@ pub fn pieces(store: &Store) -> usize {
     store.live().findings.lock().count()
 }
 
-/// The last error of the disk from which the engine has recovered by itself, once. Never blocks on the disk.
+/// Returns and clears the last disk error from which the engine recovered by itself. Never blocks on the disk.
 pub fn take_absorbed_error(store: &Store) -> Option<String> {
     let error = store.live().engine.take_absorbed_error()?;
     Some(format!("the index of the store: {error}"))
@@ -76,7 +96,8 @@ pub fn reached_index(store: &Store) -> u64 {
     store.live().applied_index().max(durable)
 }
 
-/// The first page of the records in ascending spans, for another member. Also works on a store that is [`unloaded()`].
+/// Serves a peer's repair request: reads the first page of the records in ascending `spans`. Also works on an [`unloaded()`]
+/// store.
 ///
 /// # Errors
 /// If nothing can be read. Damaged blocks are left out.
@@ -90,7 +111,7 @@ pub fn lend(store: &Store, spans: &[Span], with_values: bool) -> Result<Page, St
     Page::read(&*live.engine, &live.dictionaries, spans, with_values)
 }
 
-/// Where the values are that a command would read if it were applied now. Never blocks on the disk.
+/// The revisions of the values that `command` would read if it were applied now. Never blocks on the disk.
 pub fn needed_by(store: &Store, command: &Command) -> Vec<Revision> {
     store.with_state(|state| planned_up_to(state, [command].into_iter(), usize::MAX))
 }
@@ -98,7 +119,7 @@ pub fn needed_by(store: &Store, command: &Command) -> Vec<Revision> {
 /// Reads the values of [`needed_by`] into the cache.
 ///
 /// # Errors
-/// If one is damaged.
+/// If one of the values is damaged.
 pub fn check(store: &Store, needed: &[Revision]) -> Result<(), StoreFault> {
     check_readable(&store.live(), needed)
 }

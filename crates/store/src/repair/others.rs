@@ -1,4 +1,4 @@
-//! Repairs the pieces that are not blocks. None of them needs another member.
+//! Repairs damaged engine values other than blocks. Each is rewritten from local data or dropped, so no peer is needed.
 
 use std::{collections::BTreeMap, ops::Bound};
 
@@ -43,7 +43,7 @@ fn is_damaged(engine: &dyn Engine, key: &[u8]) -> Result<bool, StoreFault> {
 
 fn rewrite(store: &Store, live: &Live, key: Bytes) -> Result<(), StoreFault> {
     match Key::from_bytes(&key) {
-        // Every batch writes it.
+        // Every batch writes the meta record, so an empty edit suffices.
         Ok(Key::Meta) => live.edit(|_| Ok(())),
         Ok(Key::Dictionary(_) | Key::DictionaryPiece { .. }) => {
             let dictionaries = live.dictionaries.clone();
@@ -57,7 +57,7 @@ fn rewrite(store: &Store, live: &Live, key: Bytes) -> Result<(), StoreFault> {
             live.edit(move |edit| restore_metadata(edit, &entries))
         }
         Ok(Key::Authors(_) | Key::Erasure) => live.edit(move |edit| {
-            // The writer may have replaced it meanwhile.
+            // The writer may have replaced the value since it was checked.
             if is_damaged(edit.engine, &key)? {
                 edit.batch.delete(key.clone());
             }
@@ -77,7 +77,7 @@ fn metadata_of(live: &Live) -> BTreeMap<Bytes, Bytes> {
     pairs.collect()
 }
 
-/// Replaces damaged metadata with those from memory, if the tally confirms that they have not changed since.
+/// Rewrites damaged metadata from `entries`, if the stored tally confirms that the entries match the engine's state.
 fn restore_metadata(edit: Edit<'_>, entries: &BTreeMap<Bytes, Bytes>) -> Result<(), StoreFault> {
     let mut tally = MetadataTally::default();
     let mut restored = Vec::new();

@@ -1,8 +1,9 @@
-//! A store whose state cannot be built, for example because a damaged block is newer than the saved index.
+//! Handles an *unloaded* store: one whose state cannot be built, for example because a damaged block is newer than the saved
+//! index.
 //!
-//! Its directory is locked, and no data in it changes. In memory it is empty, and accepts no entries. It can still give records to
-//! other members, take from them the keys that it lacks, or install a snapshot, which replaces it only once that is durable.
-//! The caller does one of these at a time.
+//! The directory stays locked and its data unchanged. In memory the store is empty, and rejects log entries. It can still serve
+//! records to peers, load its state with the help of their records, or install a snapshot, which replaces the old data only once
+//! it is durable. The caller must not run these operations concurrently.
 
 use std::{
     cell::RefCell,
@@ -22,7 +23,7 @@ use crate::{
     walk::Span,
 };
 
-/// Opens a store in spite of damage. If it was distrusted, all damaged pieces are known afterwards.
+/// Opens a store despite damage. After [`Store::distrust`], also verifies every value, so that all damaged pieces are known.
 pub(crate) fn open(home: Home, options: Options, dir: &Path) -> Result<Store, OpenError> {
     let read = |home: &Home| {
         let durable = home.current().durable_index;
@@ -62,7 +63,7 @@ fn verify(store: &Store) -> Result<(), StoreFault> {
         .map_err(EngineError::from)?)
 }
 
-/// Why the state could not be built, if that is the case. Such a store must not be read.
+/// The reason why the state could not be built; `None` if the store is loaded. An unloaded store must not be read.
 pub fn unloaded(store: &Store) -> Option<String> {
     store.live().unloaded.clone()
 }
@@ -75,14 +76,14 @@ pub fn was_distrusted(store: &Store) -> bool {
 /// The result of [`load()`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Loading {
-    /// The store has its state. Its damaged blocks have yet to be repaired.
+    /// The state is loaded. The damaged blocks have yet to be repaired.
     Done,
-    /// It needs the records of these spans, without their values. If there are none, other members cannot help in this way.
+    /// The store needs the records of these spans, without their values. If the list is empty, records from peers cannot help.
     Lacks(Vec<Span>),
 }
 
-/// Tries again to build the state of an [`unloaded`] store, with copies in place of damaged blocks. The tally decides whether they
-/// are exactly the records that were there.
+/// Retries building the state of an [`unloaded`] store, with records from peers in place of damaged blocks. The stored tally
+/// verifies that they are exactly the records that the blocks contained.
 ///
 /// # Errors
 /// As [`Store::open`], except for damage.
@@ -93,7 +94,7 @@ pub fn load(store: &Store, dir: &Path, copies: &Copies) -> Result<Loading, OpenE
     let read = |engine: &dyn Engine| {
         let mut gaps = Vec::new();
         let contents = load::read_with(engine, durable, Reading::Quick, copies, &mut gaps);
-        // The engine tries its most promising index first.
+        // Keep the first gaps reported, because the engine tries the most promising copy of its index first.
         if lacking.borrow().is_empty() {
             lacking.replace(gaps);
         }
@@ -112,7 +113,7 @@ pub fn load(store: &Store, dir: &Path, copies: &Copies) -> Result<Loading, OpenE
     }
 }
 
-/// Reads from the engine on disk without accepting it, so that nothing is deleted there.
+/// Reads from the engine inside its verification callback, and then fails the verification, so that the engine deletes nothing.
 pub(super) fn inspect<T>(
     store: &Store,
     look: impl Fn(&dyn Engine) -> Result<T, StoreFault>,
