@@ -1,7 +1,7 @@
-//! Reads very many values at once.
+//! Bulk reads of values.
 //!
-//! Values lie in the order of their revisions, dozens of small ones to a frame. Read in the order of their keys, each costs a system call
-//! and the decompression of its whole frame. So they are first read in the order in which they lie, as far as memory allows.
+//! Values are stored in revision order, with dozens of small ones per frame. Reading them in key order would cost a system call
+//! and the decompression of a whole frame for each, so they are read ahead in storage order, as far as memory allows.
 
 use kv_core::{Error, KeyValue, Revision};
 
@@ -40,7 +40,7 @@ impl Store {
     }
 }
 
-/// For each place, its put if the engine has it and it fits.
+/// For each revision, its put, if the engine has it and it fits within `bytes_max`.
 fn read_ahead(
     live: &Live,
     places: &[Revision],

@@ -80,7 +80,7 @@ pub(crate) struct Ledger {
     pub(crate) erased: i64,
     /// When a later one was first noticed, in seconds since 1970.
     pub(crate) owed_since_s: Option<u64>,
-    /// That of a pass that has not succeeded yet. The next one continues it, so attempts do not pile up dictionaries.
+    /// The retirement of an unfinished pass. The next pass continues it, so that failed attempts do not accumulate dictionaries.
     pub(crate) retirement: Option<Retirement>,
 }
 

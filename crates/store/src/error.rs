@@ -144,7 +144,7 @@ pub enum SnapshotError {
     /// This version does not support the format of the snapshot.
     #[error("the snapshot has format {found}, this version reads {known}")]
     Format {
-        /// Its format.
+        /// The snapshot's format.
         found: u32,
         /// The format of this version.
         known: u32,

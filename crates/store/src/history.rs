@@ -90,7 +90,8 @@ impl Store {
     fn readable(&self, live: &Live, from: i64) -> Result<i64, HistoryError> {
         let core = live.core.read();
         let compacted = match role(&core.state) {
-            // It has only what its source had left of compacted revisions, and keeps its own history to fall back on.
+            // A seeding standby has only what its source retained of compacted revisions, and keeps its own history as a
+            // fallback.
             Role::Seeding { .. } => core.state.revision(),
             _ => core.state.compacted(),
         };
@@ -126,7 +127,8 @@ impl Store {
         values.map_err(|fault| live.witness(fault))
     }
 
-    /// The put at a place that the state has named; `None` if it has been compacted since. It is not cached.
+    /// The put at a revision taken from the key index; `None` if it has been compacted since. The value is not added to the
+    /// cache.
     ///
     /// # Errors
     /// [`StoreFault`] if it cannot be read.

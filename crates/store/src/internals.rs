@@ -1,4 +1,4 @@
-//! For the other crates of Quorate. It changes without notice.
+//! Internal API for the other crates of Quorate. It can change in any release.
 
 use std::path::Path;
 
@@ -56,7 +56,7 @@ pub fn format(store: &Store) -> u32 {
     store.inner.home.format().version()
 }
 
-/// A number that changes whenever the store has written something, and whether more waits for that. Never blocks on the disk.
+/// A counter that changes whenever the store has written something, and whether more writes are queued. Never blocks on the disk.
 pub fn written(store: &Store) -> (u64, bool) {
     store.live().queue.written()
 }

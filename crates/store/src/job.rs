@@ -1,4 +1,5 @@
-//! Work that changes stored blocks or dictionaries. Only the writer's thread may do that, so it runs there, between two batches.
+//! Jobs that modify stored blocks or dictionaries. They run on the writer's thread between two batches, because no other thread
+//! may write.
 
 use std::{fmt, sync::Arc};
 

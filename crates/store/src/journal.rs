@@ -1,4 +1,4 @@
-//! What has happened to leases, users and roles lately, for `changes`.
+//! An in-memory journal of recent changes to leases, users and roles, which `changes` reads.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,7 @@ const JOURNAL_BYTES_MAX: usize = 4 << 20;
 /// The latest steps of metadata.
 #[derive(Debug)]
 pub(crate) struct Journal {
-    /// It has all steps after this entry of the log.
+    /// The journal has all steps after this log index.
     since: u64,
     steps: VecDeque<MetadataStep>,
     bytes: usize,

@@ -9,7 +9,7 @@ use crate::codec::{self, Damage, Key, put_varint, take_bytes, take_i64, take_var
 /// The last log entry that the store has applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AppliedPoint {
-    /// Its index in the log.
+    /// The entry's log index.
     pub index: u64,
     /// Opaque data that the Raft layer stores with it: its log ID and the membership.
     pub raft: Bytes,

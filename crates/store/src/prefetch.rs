@@ -103,7 +103,7 @@ pub(crate) fn may_take_long(state: &State, command: &Command) -> bool {
     match command.bare() {
         Command::DeleteRange(delete) if !delete.range_end.is_empty() => return true,
         Command::Txn(txn) if txn.success.len() > QUICK_OPERATIONS_MAX || deletes_range(txn) => return true,
-        // These delete all keys of their leases.
+        // Ending a lease deletes all its keys.
         Command::LeaseRevoke(_) | Command::LeaseExpire(_) => return true,
         Command::Standby(_) => return true,
         _ => {}

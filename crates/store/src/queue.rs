@@ -39,7 +39,7 @@ pub type Records = Arc<[(Revision, Record)]>;
 pub(crate) struct Item {
     pub(crate) records: Records,
     pub(crate) metadata: Vec<MetadataChange>,
-    /// Those of its revisions, in order.
+    /// The authors of the item's revisions, in order.
     pub(crate) authors: Vec<Authorship>,
     pub(crate) change: Change,
     pub(crate) bytes: u64,
@@ -56,7 +56,7 @@ pub(crate) enum Change {
     },
     /// A part of the next saved index.
     IndexPart { part: u32, keys: Bytes },
-    /// That index is complete.
+    /// All parts of the next saved index have been queued.
     IndexSaved { through: i64, parts: u32 },
     /// Garbage is to be removed, in order of revision. With `through`, no garbage is left afterwards for that compacted revision.
     Swept {

@@ -37,7 +37,7 @@ pub(crate) struct Removal<'a> {
 
 /// The last block that lost records.
 struct Previous {
-    /// Its key in the engine.
+    /// The block's key in the engine.
     first: Revision,
     /// The block that has the rest of its records, unless none is left. It is not in the batch yet.
     draft: Option<Draft>,
@@ -78,7 +78,8 @@ impl Removal<'_> {
         Ok(())
     }
 
-    /// The block of the first revision, what is left of it, and the number of records that it loses.
+    /// Returns the block that contains `dropped[0]`, a draft of it without the dropped records, and the number of records
+    /// removed.
     fn thin(&mut self, dropped: &[Revision]) -> Result<(Block, Draft, usize), StoreFault> {
         let missing = Damage("a record to be removed is missing");
         let block = Block::find(self.engine, dropped[0])?.ok_or(missing)?;
@@ -130,7 +131,7 @@ impl Removal<'_> {
         {
             return Ok(previous.draft.take_if(|host| host.has_room_for(draft)));
         }
-        // This one would not be written otherwise, which is only worth it if it is small, too.
+        // Merging costs an extra write of the previous block, which pays only if that block is small too.
         let host = before.to_draft(Layout::Frames)?;
         if !host.is_small() {
             return Ok(None);

@@ -255,7 +255,7 @@ impl Store {
         raft: Bytes,
     ) -> Result<Applied, StoreFault> {
         let applied = self.apply_entries(&compat::log_entries(entries, provenances), raft);
-        // These callers cannot repair a store, so the next open has to tell them to rebuild it.
+        // Callers of this method cannot repair a store, so the next open has to tell them to rebuild it.
         if matches!(applied, Err(StoreFault::Damaged(_))) {
             self.distrust();
         }

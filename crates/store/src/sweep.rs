@@ -52,7 +52,7 @@ pub(crate) struct Sweep {
     looked_through: bool,
     /// Records removed from the state's index, but not yet from the engine.
     backlog: VecDeque<Revision>,
-    /// Whether the round is still collecting them. Afterwards they are sorted.
+    /// Whether the round is still filling `backlog`, which is sorted afterwards.
     is_looking: bool,
 }
 

@@ -9,11 +9,11 @@ use kv_core::{
 
 use crate::{Store, authors::groups, error::StoreFault, live::Live};
 
-/// Where a time lies among the revisions.
+/// The revisions immediately before and after a point in time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Around {
-    /// The revision that was the current one then; `None` if it is compacted, or its time is unknown.
+    /// The revision that was current at that time; `None` if it is compacted, or its time is unknown.
     pub current: Option<i64>,
     /// The first revision that is known to be later.
     pub next: Option<Authorship>,
@@ -41,7 +41,7 @@ impl Store {
         self.bisect(|one| one.unix_ms <= unix_ms)
     }
 
-    /// Where the revisions end that meet a condition.
+    /// Binary search for the boundary after the last revision that satisfies `is_past`.
     fn bisect(&self, is_past: impl Fn(&Authorship) -> bool) -> Result<Around, StoreFault> {
         let newest = self.revision();
         let mut low = self.compacted();
@@ -67,7 +67,7 @@ impl Store {
 /// Authors that are read at a time.
 const SCANNED_MAX: usize = 1 << 16;
 
-/// Finds times in a store whose clocks may have gone back. It reads each author once, so keep it.
+/// Maps times to revisions even if clocks have stepped back. Reuse the value: it reads each revision's author only once.
 #[derive(Debug, Clone, Default)]
 pub struct Times {
     scanned_through: i64,

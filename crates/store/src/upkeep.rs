@@ -133,7 +133,7 @@ fn sweep_step(live: &Live, upkeep: &mut Upkeep) -> Result<SweepStep, StoreFault>
     Ok(SweepStep::Removed)
 }
 
-/// The copy must have exactly the records of the engine, so it cannot begin while a sweep has removed some only from the index.
+/// The saved index must list exactly the engine's records, so saving cannot begin while a sweep has a backlog.
 fn begin_saving(live: &Live, upkeep: &mut Upkeep) {
     if upkeep.saving.is_none() && !upkeep.sweep.has_backlog() {
         upkeep.saving = Some(Saving::new(&live.core.read().state));
@@ -141,7 +141,7 @@ fn begin_saving(live: &Live, upkeep: &mut Upkeep) {
     }
 }
 
-/// Continues the copy in progress; false if there is none.
+/// Continues saving the index; false if no save is in progress.
 fn save_step(live: &Live, upkeep: &mut Upkeep) -> Result<bool, StoreFault> {
     let Some(saving) = &mut upkeep.saving else {
         return Ok(false);

@@ -12,7 +12,7 @@ use crate::{
 /// Maximum size of a block as it is stored, unless it has one frame. Each read of a value that is not cached reads a whole block, and
 /// each removal writes one.
 const STORED_BYTES_MAX: usize = 8 << 10;
-/// The same before compression. Scans decompress a block at a time.
+/// Maximum size of a block before compression, unless it has one frame. Scans decompress a block at a time.
 const PLAIN_BYTES_MAX: usize = 64 << 10;
 
 /// The frames of a block.

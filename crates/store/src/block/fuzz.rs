@@ -1,4 +1,4 @@
-//! Checks the readers of blocks, for the fuzz target and its twin.
+//! Checks the readers of blocks, for a fuzz target and a property test.
 
 use std::sync::Arc;
 

@@ -195,7 +195,7 @@ impl Block {
         Ok(unpacked)
     }
 
-    /// Its frames, to be written again. A block of format 3 can take either layout.
+    /// The block's frames, for rewriting. A block of format 3 can take either layout.
     pub(crate) fn to_draft(&self, layout: Layout) -> Result<Draft, Damage> {
         let frames = self.frames().map(|frame| Ok(frame?.within(&self.payload)));
         Ok(Draft {

@@ -1,7 +1,7 @@
-//! The two copies of a dictionary in an engine. With one, a wrong bit would cost every value that was compressed with it.
+//! Stores each dictionary twice. With a single replica, one flipped bit would lose every value compressed with the dictionary.
 //!
-//! The first is one value, in a value file. The second is that value, with its checksum, in pieces so small that the engine keeps
-//! them in its index and its manifest instead.
+//! The first replica is one value in a value file. The second is that value and its checksum, split into pieces small enough for
+//! the engine to store them inline, in its index and its manifest.
 
 use std::ops::{Bound, RangeInclusive};
 
@@ -14,10 +14,10 @@ use crate::{
 };
 
 const PIECE_BYTES: usize = 256 - ENVELOPE_BYTES;
-/// Far more than a store has. It keeps a wrong key from making a reader allocate much.
+/// Upper bound on dictionary numbers, far above real use. Keeps a damaged key from causing a large allocation.
 const COUNT_MAX: u32 = 1 << 16;
 
-/// The keys and values of both copies. A dictionary of the size of a piece needs only the first.
+/// The engine keys and values of both replicas. A dictionary that fits into one piece needs only the first.
 fn pairs(number: u32, dictionary: &[u8]) -> Vec<(Bytes, Bytes)> {
     let key = Key::Dictionary(number).to_bytes();
     let sealed = codec::seal(&key, dictionary);
@@ -31,7 +31,7 @@ fn pairs(number: u32, dictionary: &[u8]) -> Vec<(Bytes, Bytes)> {
     pairs
 }
 
-/// Writes those values of both copies that the engine does not have intact.
+/// Writes the parts of both replicas that are missing or damaged.
 pub(super) fn put(
     engine: &dyn Engine,
     number: u32,
@@ -52,7 +52,7 @@ pub(super) fn put(
     Ok(())
 }
 
-/// Removes both copies.
+/// Removes both replicas.
 pub(super) fn delete(engine: &dyn Engine, number: u32, batch: &mut Batch) -> Result<(), StoreFault> {
     batch.delete(Key::Dictionary(number).to_bytes());
     for key in keys(engine, pieces(number..=number))? {
@@ -61,7 +61,7 @@ pub(super) fn delete(engine: &dyn Engine, number: u32, batch: &mut Batch) -> Res
     Ok(())
 }
 
-/// One more than the highest number of which the engine has anything.
+/// One more than the highest dictionary number in any engine key.
 pub(super) fn count(engine: &dyn Engine) -> Result<u32, StoreFault> {
     let mut count = 0;
     for range in [
@@ -80,7 +80,7 @@ pub(super) fn count(engine: &dyn Engine) -> Result<u32, StoreFault> {
     Ok(count)
 }
 
-/// A dictionary from either copy; `None` if both are damaged or missing.
+/// Reads a dictionary from either replica; `None` if both are damaged or missing.
 pub(super) fn read(engine: &dyn Engine, number: u32) -> Result<Option<Bytes>, StoreFault> {
     let key = Key::Dictionary(number).to_bytes();
     let unseal = |sealed: Bytes| Ok(codec::unseal(&key, &sealed)?);

@@ -67,7 +67,7 @@ pub(crate) struct Dictionaries {
     holds: Arc<()>,
 }
 
-/// While it exists, no frame is recompressed and no dictionary retired.
+/// While a hold exists, no frame is recompressed and no dictionary retired.
 pub(crate) struct Hold {
     _counted: Arc<()>,
 }
@@ -81,7 +81,7 @@ struct Known {
 
 enum Slot {
     Free,
-    /// Neither copy could be read. Frames may need it.
+    /// Neither replica could be read, and frames may still refer to the dictionary.
     Lost,
     Used(Bytes, DDict<'static>),
 }
@@ -127,7 +127,7 @@ impl Known {
 }
 
 impl Dictionaries {
-    /// Reads those of an engine, and writes nothing. If one is lost, only its frames cannot be read.
+    /// Reads an engine's dictionaries without writing. A lost dictionary makes only its own frames unreadable.
     pub(crate) fn load(engine: &dyn Engine) -> Result<Dictionaries, StoreFault> {
         let slots = (0..copies::count(engine)?).map(|number| Slot::read(engine, number));
         let mut dictionaries = Dictionaries::default();
@@ -135,9 +135,9 @@ impl Dictionaries {
         Ok(dictionaries)
     }
 
-    /// Restores the copies that are damaged or missing, except those of a dictionary that is still lost. For the writer's thread.
+    /// Rewrites damaged or missing replicas, except those of a dictionary that is still lost. Must run on the writer's thread.
     pub(crate) fn heal(&self, engine: &dyn Engine, batch: &mut Batch) -> Result<(), StoreFault> {
-        // An error of the disk may have passed.
+        // The read error may have been transient.
         for number in self.numbers_where(|slot| matches!(slot, Slot::Lost)) {
             let slot = Slot::read(engine, number)?;
             self.known.write().slots[number as usize] = slot;

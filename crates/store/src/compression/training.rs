@@ -139,7 +139,7 @@ fn set_id(dictionary: &mut [u8]) {
 }
 
 impl Inputs {
-    /// Their size if each is compressed alone.
+    /// The total size in bytes if each input is compressed separately.
     fn compressed_bytes(&self, context: &mut CCtx<'_>, dictionary: Option<&CDict<'_>>) -> usize {
         let mut rest = &self.bytes[..];
         let inputs = self.lengths.iter().filter_map(|&length| rest.split_off(..length));

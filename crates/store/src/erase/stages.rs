@@ -1,4 +1,5 @@
-//! The stages of a pass. After a restart it begins with the first again, and finds little to do in those that it had finished.
+//! The stages of an erasure pass. After a restart, the pass begins again at the first stage; completed stages have little left to
+//! do.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -127,7 +128,7 @@ impl Worker<'_> {
             drop(upkeep);
             return Ok((self.store.sweep_step()? == SweepStep::Removed).then_some(Stage::BeginIndex));
         }
-        // One that is under way began after the sweep, because the two never overlap.
+        // A save that is in progress began after the sweep, because the two never overlap.
         if upkeep.saving.is_none() {
             upkeep.saving = Some(Saving::new(&self.live.core.read().state));
             self.live.staleness.reset();

@@ -21,7 +21,7 @@ use crate::{
 };
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// These begin the keys of two kinds of objects, and occur all over their values.
+/// Key prefixes of two kinds of objects. Each also occurs throughout the objects' values.
 const SECRET: &str = "s3cr3t-pw";
 const KEPT: &str = "kept";
 

@@ -17,11 +17,11 @@ const COPY_BYTES: u64 = 1 << 20;
 /// How a start gets its generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Way {
-    /// It opens the one that `CURRENT` names, or creates the first.
+    /// Open the generation that `CURRENT` names, or create the first one.
     Named,
-    /// It copies that one from format 2.
+    /// Convert the named generation from format 2.
     Convert,
-    /// It takes the newest that is complete.
+    /// Take the newest complete generation.
     Search,
 }
 

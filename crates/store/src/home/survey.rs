@@ -1,4 +1,4 @@
-//! What else is in the directory of a store, and on its disk.
+//! Disk usage around a store: generations other than the live one, and the free space of the file system.
 
 use std::io;
 
@@ -6,7 +6,7 @@ use super::{Home, generations};
 use crate::disk_space;
 
 impl Home {
-    /// Whether a snapshot is being received, or a reader keeps the generation that one has replaced.
+    /// Whether a snapshot is being received, or a reader still holds a generation that a snapshot has replaced.
     pub(crate) fn has_other_generations(&self) -> io::Result<bool> {
         match self {
             Home::Memory | Home::Simulated(_) => Ok(false),

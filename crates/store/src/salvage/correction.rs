@@ -1,6 +1,7 @@
-//! Finds a single wrong bit by the checksum of a value.
+//! Corrects a single flipped bit in a stored value, using its checksum.
 //!
-//! Other damage looks like one with a chance of the value's bits in 2³². So a corrected value is reported as doubtful.
+//! In a value of n bits, other damage is mistaken for one flipped bit with probability n / 2³². A corrected value is therefore
+//! reported as doubtful.
 
 use bytes::{Buf, Bytes};
 

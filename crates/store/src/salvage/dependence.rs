@@ -10,7 +10,7 @@ pub(super) enum Needs {
     Metadata,
     /// Which keys exist, and their revisions.
     Keys,
-    /// Their values.
+    /// The values of keys.
     Values,
 }
 

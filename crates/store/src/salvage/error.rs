@@ -1,4 +1,4 @@
-//! Why a salvage ends.
+//! Errors that abort a salvage.
 
 use std::io;
 

@@ -37,7 +37,7 @@ impl Candidate {
         self.meta.as_ref().is_some_and(|meta| meta.applied.is_none())
     }
 
-    /// Its cluster, if that is known.
+    /// The candidate's cluster ID, if known.
     pub fn cluster_id(&self) -> Option<u64> {
         self.meta.as_ref()?.cluster_id
     }

@@ -1,4 +1,4 @@
-//! Applies entries of the log to a state that may be incomplete, and follows how doubt spreads.
+//! Replays log entries on a possibly incomplete state, and tracks which results depend on lost or doubtful data.
 
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 

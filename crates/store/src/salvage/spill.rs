@@ -1,4 +1,4 @@
-//! Keeps the records that entries of the log write in a file without a name.
+//! Spills the records written by replayed log entries to an anonymous temporary file.
 
 use std::{
     fs::{self, File},

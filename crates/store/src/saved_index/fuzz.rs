@@ -1,4 +1,4 @@
-//! Checks the reader of the saved index, for the fuzz target and its twin.
+//! Checks the reader of the saved index, for a fuzz target and a property test.
 //!
 //! Only checksums tie the keys in a saved index to those in the blocks. So with corrected checksums, a start may give other keys, but
 //! never other revisions.

@@ -1,8 +1,7 @@
-//! Replaces the manifest by one that begins with the present entries: if it has grown too long, is damaged, or must forget
-//! deleted values.
+//! Replaces the manifest with a checkpoint of the current entries when it is too long, is damaged, or must drop deleted values.
 //!
-//! The entries are copied in slices while writes continue. Each commit meanwhile goes to both manifests, and corrects what a
-//! slice has seen too early.
+//! The entries are copied in slices while writes continue. Concurrent commits go to both manifests, and so supersede entries that
+//! were already copied.
 
 use std::ops::Bound;
 
@@ -17,7 +16,7 @@ use super::{
 /// The next manifest, while it is being written.
 pub(super) struct Checkpoint {
     manifest: Manifest,
-    /// The entries that it still lacks.
+    /// Where to continue copying; `None` once all entries are copied.
     next: Option<Bound<Bytes>>,
     synced_bytes: u64,
 }
@@ -44,7 +43,7 @@ impl ValueLog {
         Ok(is_due)
     }
 
-    /// Writes a whole manifest now, unless there is one. No write and no deletion happens without.
+    /// Writes a complete manifest if there is none. Every write and deletion requires one.
     pub(super) fn ensure_manifest(&self, writer: &mut WriterState) -> Result<(), EngineError> {
         while writer.manifest.is_none() {
             self.checkpoint_step(writer)?;

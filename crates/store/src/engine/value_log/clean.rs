@@ -145,7 +145,7 @@ impl ValueLog {
             if let Location::Extent(extent) = location
                 && files.contains(&extent.file)
             {
-                // It stays where it is until it is repaired or deleted, and so does its file.
+                // An unreadable value, and thus its file, stays until the value is repaired or deleted.
                 let Ok(value) = self.files.of(extent).read(extent) else {
                     continue;
                 };

@@ -25,7 +25,7 @@ pub(super) struct WriterState {
     pub(super) tail: Tail,
     /// `None` if the file does not describe the committed state.
     pub(super) manifest: Option<Manifest>,
-    /// That of the index after the next commit.
+    /// The digest of the index after the next commit.
     pub(super) digest: Digest,
     /// Size on disk of the index.
     pub(super) sled_bytes: u64,
@@ -119,7 +119,7 @@ impl ValueLog {
 
     fn add_to_manifest(&self, writer: &mut WriterState, batch: &Batch) -> Result<(), EngineError> {
         let manifest = writer.manifest.as_mut().expect("a commit begins by ensuring it");
-        // It has the batch already if the index had no space for it, or was behind at the start.
+        // The manifest already has the batch if the index had no space for it, or was behind at startup.
         if manifest.digest == Some(writer.digest) {
             return Ok(());
         }

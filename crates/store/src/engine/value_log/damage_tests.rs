@@ -1,4 +1,4 @@
-//! Harms each file that a store needs besides its values, with the real sled and real files.
+//! Damages each file of a store other than its value files, using real sled and real files.
 
 use std::{
     collections::BTreeMap,
@@ -116,7 +116,7 @@ fn no_single_file_besides_the_values_is_the_only_copy_of_anything() {
             let dir = directory_of(&harmed);
             let opened = |dir: &Path| advance(dir, 0).map_err(|error| error.to_string());
             assert_eq!(opened(dir.path()), Ok(state), "{}, harm {number}", path.display());
-            // That start has restored the copy, so the other one can go.
+            // Opening has restored the damaged copy of the index, so the store must survive the loss of the other copy.
             let other = if path.ends_with("MANIFEST") {
                 "db"
             } else {

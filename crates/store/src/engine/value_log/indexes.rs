@@ -61,7 +61,7 @@ pub(super) struct SledIndexes {
 #[derive(Default)]
 struct Known {
     live: Option<(Arc<SledEngine>, PathBuf)>,
-    /// The one before, which deletes itself once its readers are done.
+    /// The previous live index, which deletes itself once its readers are done.
     retired: Option<PathBuf>,
     next: Option<(Arc<SledEngine>, PathBuf)>,
 }

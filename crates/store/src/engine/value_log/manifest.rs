@@ -32,7 +32,7 @@ const READ_BYTES: u64 = 256 << 10;
 pub(super) struct Manifest {
     file: Arc<dyn DiskFile>,
     pub(super) bytes: u64,
-    /// That of the last record.
+    /// The digest in the last record.
     pub(super) digest: Option<Digest>,
 }
 
@@ -109,7 +109,7 @@ impl Manifest {
 }
 
 impl Record {
-    /// Its writes, as the index takes them.
+    /// The record's writes, as a batch for the index.
     pub(super) fn batch(&self) -> Result<Batch, EngineError> {
         let mut batch = Batch::default();
         let mut input = &self.writes[..];

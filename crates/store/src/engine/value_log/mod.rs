@@ -103,7 +103,7 @@ impl Contents {
 pub struct ValueLog {
     options: ValueLogOptions,
     files: Files,
-    /// Has the manifest.
+    /// The directory that contains the manifest.
     directory: Arc<dyn Disk>,
     /// Changed only with `writer` locked.
     contents: RwLock<Contents>,
@@ -188,7 +188,7 @@ impl Engine for ValueLog {
         while self.is_defragmenting() {
             self.with_fallback(|| self.tidy())?;
         }
-        // Such a file has kept its garbage.
+        // A damaged value file could not be cleaned, and still contains garbage.
         self.files.damage().next().map_or(Ok(()), Err)
     }
 
@@ -199,7 +199,7 @@ impl Engine for ValueLog {
             self.files.forget_damage();
             let through = self.files.fills().last().map_or(0, |fill| fill.number);
             writer.effort = Effort::Thorough { through };
-            // Both keep small values that were deleted, and so may their successors that are under way.
+            // The index and the manifest retain deleted inline values, and so may their partly built replacements.
             writer.rebuilding = None;
             writer.wants_rebuild = true;
             writer.checkpoint = None;
@@ -230,7 +230,7 @@ impl Drop for ValueLog {
 }
 
 impl ValueLog {
-    /// Begins a change.
+    /// Locks the writer's state, after which the engine is known to be writable and to have a manifest.
     fn lock_writer(&self) -> Result<MutexGuard<'_, WriterState>, EngineError> {
         let mut writer = self.writer.lock();
         assert!(writer.is_adopted, "a state is verified before it is changed");

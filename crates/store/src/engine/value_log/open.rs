@@ -4,7 +4,7 @@
 //! date: sled drops everything behind a record that it cannot read, and releases before 0.1.3 write no manifest. Then the one
 //! that is further ahead is tried first.
 //!
-//! sled changes its files when it opens them. So without a whole manifest, it only gets a copy.
+//! sled modifies its files when it opens them. Unless the manifest is intact, sled is therefore opened on a copy.
 
 use std::{cmp::Reverse, collections::BTreeMap, ops::Bound, path::Path, sync::Arc};
 
@@ -28,7 +28,7 @@ const REBUILT_AT_ONCE_BYTES: u64 = 256 << 10;
 /// Everything that an engine keeps on disk.
 pub(super) struct Parts {
     pub(super) values: Arc<dyn Disk>,
-    /// Has the manifest.
+    /// The directory that contains the manifest.
     pub(super) directory: Arc<dyn Disk>,
     pub(super) indexes: Arc<dyn Indexes>,
     pub(super) options: ValueLogOptions,
@@ -55,7 +55,8 @@ impl ValueLog {
         Parts::real(dir, options, schema)?.open(|log| verify(log))
     }
 
-    /// Keeps an error for the status, if it shows a fault of the disk. Damage does not: a power cut can damage sled on a sound one.
+    /// Records an I/O error for the node's status. Corruption is not recorded, because a power cut can corrupt sled on a healthy
+    /// disk.
     pub(super) fn absorb(&self, error: EngineError) {
         if matches!(error, EngineError::Io(_)) {
             *self.absorbed_error.lock() = Some(error);

@@ -4,7 +4,7 @@ use crate::engine::Engine;
 
 /// Values up to this many bytes are stored in the index. These are mostly the applied point and leases.
 pub(super) const INLINE_BYTES_MAX: usize = 256;
-/// The same for vital values, which thus have two copies.
+/// The inline limit for vital values. Inline values are stored twice: in the index and in the manifest.
 const VITAL_INLINE_BYTES_MAX: usize = 8 << 10;
 
 /// What the owner of an engine knows about its contents.

@@ -23,9 +23,9 @@ use super::{
 use crate::engine::{Batch, Engine, EngineError, KeyRange, MemEngine, Scan, Size, SledEngine, SledOptions};
 
 const MANIFEST: &str = "MANIFEST";
-/// Damage can make sled hang. It gets this long, and a second for each MiB.
+/// Damage can make sled hang. Reading times out after this long, plus one second per MiB.
 const SLED_PATIENCE: Duration = Duration::from_secs(30);
-/// What a copy loses at a sector that cannot be read.
+/// Bytes lost from a copied file for each unreadable sector.
 const PAGE_BYTES: usize = 4096;
 
 /// A way to read the index of an engine.
@@ -34,14 +34,14 @@ pub(crate) enum IndexCopy {
     Manifest,
     /// sled's directory of this name.
     Sled(String),
-    /// The same without sled's snapshot, so that it replays all segments. The result may be a mixture of states.
+    /// sled's directory without its snapshot file, so that sled replays all segments. The result may be a mixture of states.
     SledSegments(String),
     /// The engine of format 2, which is sled alone. All its values are read into memory.
     OnlySled,
 }
 
 impl IndexCopy {
-    /// Those of an engine, the most promising first.
+    /// The index copies in an engine's directory, the most promising first.
     pub(crate) fn all_in(dir: &Path) -> io::Result<Vec<IndexCopy>> {
         if dir.join("db").exists() {
             return Ok(vec![IndexCopy::OnlySled]);
@@ -215,7 +215,7 @@ fn read_sled(dir: &Path, has_values: bool) -> Result<(Image, bool), EngineError>
     Ok((Image::scan(Arc::new(index), Source::Memory)?, is_complete))
 }
 
-/// Returns the bytes. Leaves out `conf`, which sled writes anew, so that damage there does not matter.
+/// Returns the number of bytes copied. Skips `conf`, which sled recreates, so that damage there does not matter.
 fn copy_sled(from: &Path, to: &Path, with_snapshot: bool) -> io::Result<u64> {
     let mut bytes = 0;
     for entry in unless_damaged(fs::read_dir(from))?
@@ -238,7 +238,7 @@ fn copy_sled(from: &Path, to: &Path, with_snapshot: bool) -> io::Result<u64> {
     Ok(bytes)
 }
 
-/// Returns the bytes. What the disk cannot read becomes zeros, which fail their checksum.
+/// Returns the number of bytes copied. Unreadable pages become zeros, which fail their checksum.
 fn copy_file(from: &Path, to: &Path) -> io::Result<u64> {
     let Some(original) = unless_damaged(File::open(from))? else {
         return Ok(0);
