@@ -46,7 +46,7 @@ pub(crate) fn correct_header(segment: &mut [u8]) -> Option<usize> {
     })
 }
 
-/// The bit that explains why `bytes` do not begin with `computed`, the checksum of their rest.
+/// The flipped bit that explains why the checksum in the first four `bytes` differs from `computed`, the checksum of the rest.
 fn locate(bytes: &[u8], computed: u32) -> Option<usize> {
     let syndrome = u32_at(bytes, 0) ^ computed;
     if syndrome == 0 {

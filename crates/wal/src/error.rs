@@ -15,7 +15,7 @@ pub enum OpenError {
     Io {
         /// The operation that failed.
         what: String,
-        /// Its error.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// There is no log, and none was to be created.

@@ -1,4 +1,4 @@
-//! Checks of recovery for a fuzz target and its twin, a property test.
+//! Checks of recovery, shared by a fuzz target and a property test.
 
 use std::io;
 use std::sync::mpsc;

@@ -14,7 +14,7 @@ const KEPT_MAX: usize = 64;
 
 static INCIDENTS: Mutex<VecDeque<(PathBuf, String)>> = Mutex::new(VecDeque::new());
 
-/// Logs and notes trouble with a file that the caller can do without.
+/// Logs and records a file error that is not fatal to the caller.
 pub fn warn(path: &Path, what: String) {
     tracing::warn!(path = %path.display(), "{what}");
     note(path, what);
@@ -29,10 +29,10 @@ pub fn note(path: &Path, what: String) {
     incidents.push_back((path.to_owned(), what));
 }
 
-/// Notes the error of an operation, unless a sound disk gives it too. A full disk has its own report.
+/// Records the error of an operation, unless it can also occur on a healthy disk. A full disk is reported separately.
 ///
 /// # Errors
-/// That of `result`.
+/// Returns the error of `result` unchanged.
 pub fn noted<T>(path: &Path, verb: &str, result: io::Result<T>) -> io::Result<T> {
     use ErrorKind::{AlreadyExists, NotFound, QuotaExceeded, StorageFull, UnexpectedEof};
     result.inspect_err(|error| match error.kind() {

@@ -36,7 +36,7 @@
 //! Modules, in the order of a write: `wal` (requests) → `state` (what callers see; the queue) → `writer`
 //! (batches; `shared` has its thread) → `format` (bytes) and `segment` (files) → [`Disk`]. When a log is
 //! opened: `recovery` → `scan` and `replay` → `index`. `read` returns entries from `cache` or disk. `salvage`
-//! reads and mends a log that does not open.
+//! reads and repairs a log that does not open.
 //!
 //! New segments are filled with zeros ahead of time and in small steps, so that this work never delays a sync for long.
 

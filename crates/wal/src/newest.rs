@@ -1,4 +1,5 @@
-//! Notes the number of the newest segment, so that its loss is noticed: the segments before it are a valid log.
+//! Records the number of the newest segment. Its loss would otherwise go unnoticed, because the earlier segments form a valid
+//! log.
 //!
 //! The note is the name of an empty file. It names only segments whose names are durable, and may lag behind, as it does
 //! after a crash or an earlier release. So it needs no sync, and an error is no reason to stop the log.

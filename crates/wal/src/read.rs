@@ -22,7 +22,7 @@ const RUN_BYTES: u32 = 1 << 20;
 /// What to read. It is planned under the lock, and read without it.
 pub(crate) struct Plan {
     on_disk: Vec<Wanted>,
-    /// These follow the entries on disk.
+    /// The cached entries that follow those in `on_disk`.
     cached: Vec<Entry>,
 }
 

@@ -20,7 +20,7 @@ pub(crate) enum ReplayError {
     /// A record has no valid position.
     #[error("{0} without a position")]
     NoPosition(&'static str),
-    /// It would not fit into the header of the next segment.
+    /// A vote or committed mark would not fit into the header of the next segment.
     #[error("a vote or a committed mark that is too long")]
     StateTooLong,
     /// An entry is missing before this one.
@@ -39,7 +39,7 @@ pub(crate) enum ReplayError {
 
 /// A log that is being replayed.
 pub(crate) struct Replay {
-    /// Its `purged` is the start of the first segment, as long as that is beyond `state.purged`.
+    /// `index.purged` is the start of the first segment, as long as that is beyond `state.purged`.
     index: LogIndex,
     /// State according to the records, except for `last`, which is not updated.
     state: LogState,

@@ -38,7 +38,7 @@ impl ScannedRecord<'_> {
 /// What follows the last whole record of the last segment.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Behind {
-    /// Offset of a whole record which says that the start of the search was durable.
+    /// Offset of an intact record which proves that the start of the search was durable.
     pub(crate) witness: Option<u32>,
     /// Whether there is any whole record.
     pub(crate) has_records: bool,

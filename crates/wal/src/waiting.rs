@@ -1,6 +1,6 @@
-//! Lets a program move its other work away from a thread before a read waits for the disk.
+//! A hook that lets the async runtime move other tasks off a thread before a read blocks on the disk.
 //!
-//! Doing that for every read would cost each one the wake-up of a thread. So a read first asks for what the kernel has cached.
+//! Calling the hook for every read would cost a thread wake-up each time, so a read first tries the page cache.
 
 use std::fs::File;
 use std::sync::OnceLock;

@@ -1,8 +1,8 @@
-//! Makes a damaged log open again, if it has lost nothing that is still needed.
+//! Repairs a damaged log, provided that it has lost nothing that is still needed.
 //!
-//! Wrong bits are corrected in place. Otherwise the vote and the entries that are not applied yet are copied to a new
-//! segment, whose header says that all others are purged. The old segments are removed once it is durable. It does not
-//! continue them, so after an interruption the log still counts as damaged, and is mended again.
+//! Single flipped bits are corrected in place. For other damage, the vote and the unapplied entries are copied to a new segment,
+//! whose header marks all earlier entries as purged. The old segments are removed once the new one is durable. The new segment
+//! does not link to them, so after an interruption the log still counts as damaged, and is repaired again.
 
 use std::io;
 
@@ -21,10 +21,10 @@ use crate::options::MAX_SEGMENT_BYTES;
 use crate::segment::{remove_segment, remove_spare};
 use crate::types::Position;
 
-/// Why a log cannot be mended.
+/// Why a log cannot be repaired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Loss {
-    /// It is unknown where the log ended.
+    /// The end of the log is unknown.
     #[error("acknowledged entries may be missing at its end")]
     End,
     /// The entry with this index is lost or doubtful, and not applied.
@@ -36,7 +36,7 @@ pub enum Loss {
     /// The remaining entries may belong to another history than the applied ones.
     #[error("its entries may not continue those in the store")]
     Continuity,
-    /// There can be no segment for the remaining entries.
+    /// The remaining entries exceed the maximum segment size, or segment numbers are exhausted.
     #[error("the entries that the store lacks do not fit into a new segment")]
     Room,
 }
@@ -48,7 +48,7 @@ pub struct Rewrite<'a> {
 }
 
 impl Salvaged {
-    /// Writes the corrected bits to the disk, and returns their number. That mends a log without other `damage`.
+    /// Writes the corrected bits to disk, and returns their number. This completes the repair if `damage` is empty.
     ///
     /// # Errors
     /// Any I/O error.
@@ -61,10 +61,10 @@ impl Salvaged {
         Ok(self.survey.corrections.len())
     }
 
-    /// Plans a log that is purged up to `applied`. If the vote may be lost, it gets `spare_vote`. No I/O.
+    /// Plans a rewrite that purges the log up to `applied`. Uses `spare_vote` if the latest vote may be lost. Does no I/O.
     ///
     /// # Errors
-    /// If that log might lack something that this one had.
+    /// If the rewritten log might lack a vote or an entry that is still needed.
     pub fn plan(&self, applied: Option<Position>, spare_vote: Option<Bytes>) -> Result<Rewrite<'_>, Loss> {
         let purged = std::cmp::max_by_key(self.purged, applied, |position| after(*position));
         self.check_entries_after(purged)?;
@@ -127,7 +127,7 @@ impl Salvaged {
 }
 
 impl Rewrite<'_> {
-    /// Replaces the log. What was applied must be durable.
+    /// Replaces the log. The store must be durable up to the applied position of the plan.
     ///
     /// # Errors
     /// Any I/O error. Nothing that is needed is lost then.

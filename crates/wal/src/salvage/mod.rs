@@ -1,5 +1,5 @@
-//! Reads what is left of a damaged log, and changes nothing: `survey` finds the intact records, and `trace` concludes
-//! what the others may have been. `mend` makes a log of the result that opens again.
+//! Reads a damaged log without changing it: `inventory` finds the intact records, and `trace` infers what the lost ones may have
+//! been. From the result, `repair` writes a log that opens again.
 
 pub(crate) mod mend;
 mod survey;
@@ -40,9 +40,9 @@ pub struct Salvaged {
     pub gaps: Vec<Range<u64>>,
     /// The indexes whose entries a lost truncation may have removed.
     pub doubtful: Vec<Range<u64>>,
-    /// If not, acknowledged entries may have followed `last`.
+    /// If false, acknowledged entries may have followed `last`.
     pub is_end_certain: bool,
-    /// Where the log is damaged, for people. Bits that could be corrected are not listed.
+    /// Human-readable descriptions of the damage. Correctable bits are not listed.
     pub damage: Vec<String>,
     /// The numbers of all segment files, in ascending order. Never empty.
     segments: Vec<u32>,

@@ -23,9 +23,9 @@ use crate::watermark::{LOST_END, Watermark};
 pub(super) enum Tail {
     /// Nothing.
     Clean,
-    /// What `recovery` takes for a torn write.
+    /// Bytes that `recovery` treats as a torn write.
     Torn,
-    /// It is missing, or cannot be read.
+    /// The end of the segment is missing or unreadable.
     #[default]
     Lost,
 }
@@ -37,7 +37,7 @@ pub(super) struct Correction {
     pub(super) byte: u8,
 }
 
-/// What has been found in the segments so far.
+/// The records and the damage found in the segments read so far.
 #[derive(Default)]
 pub(super) struct Survey {
     pub(super) log_id: u64,

@@ -58,7 +58,8 @@ impl Writer {
         self.removal_due().into_iter().chain(watermark).min()
     }
 
-    /// These records have become durable. A forgotten vote harms other members too, so it is covered before it is acknowledged.
+    /// Called once `records` are durable. A lost vote harms other members too, so the watermark covers it before it is
+    /// acknowledged.
     pub(super) fn advance_watermark(&mut self, records: &[Record]) {
         let watermark = Watermark {
             segment: self.active().number,
