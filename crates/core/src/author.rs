@@ -23,9 +23,9 @@ const ENCODED_BYTES_MAX: u64 = 64 << 20;
 pub enum Author {
     /// A client.
     Client {
-        /// Its user; empty if it has not authenticated.
+        /// The user name; empty if the client has not authenticated.
         user: CompactString,
-        /// Its address, as given to [`Command::sent`].
+        /// The client's address, as given to [`Command::sent`].
         address: CompactString,
     },
     /// Nobody: a lease has expired, and its keys were deleted.
@@ -198,7 +198,7 @@ fn depth(txn: &Txn) -> usize {
 pub struct Attribution<'a> {
     command: &'a Command,
     revision: i64,
-    /// Those of the leases to expire that have keys, in order. The others end without a revision.
+    /// The expiring leases that have keys, in order. A lease without keys expires without a revision.
     leases: Vec<i64>,
 }
 

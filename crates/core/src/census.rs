@@ -1,5 +1,5 @@
-//! What a subtree of the index knows about its keys: how many exist, now and at recent revisions, and whether a sweep
-//! would find anything.
+//! Per-subtree statistics of the key index: the number of keys, now and at recent revisions, and whether there is garbage to
+//! sweep.
 //!
 //! Every page of a list reports how many keys are left, at the revision of the first page. So the current number of keys
 //! is not enough, and visiting whatever has changed since would make a list quadratic again on a busy cluster. Instead, a
@@ -178,7 +178,7 @@ impl Summary<History> for Census {
             .checked_add_signed(change.keys)
             .expect("only existing keys are deleted");
         if is_leaf {
-            // Its few keys are quickly counted.
+            // A leaf keeps no list of changes, because its few keys are cheap to count.
             self.since = change.revision;
         } else {
             self.remember(change);

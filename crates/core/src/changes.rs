@@ -35,7 +35,7 @@ pub struct Position {
 pub struct MetadataStep {
     /// The entry, and the revision after it.
     pub at: Position,
-    /// Its time in milliseconds since 1970; 0 if that is unknown.
+    /// The entry's time in milliseconds since 1970; 0 if unknown.
     unix_ms: u64,
     /// Whether these are all entries, because the steps that led to them are unknown.
     is_complete: bool,
@@ -112,15 +112,15 @@ pub struct Changes {
     pub from_ms: Option<u64>,
     /// When they were read, in milliseconds since 1970.
     pub read_ms: u64,
-    /// The revision of the cluster then. If `to` has reached it, they are all there was.
+    /// The cluster's revision when the changes were read. If `to` has reached it, the reader has caught up.
     pub newest: i64,
-    /// Its compacted revision then.
+    /// The cluster's compacted revision when the changes were read.
     pub compacted: i64,
-    /// What it was a standby of then. Only set if they are all there was.
+    /// The cluster's source, if it was a standby. Set only if the reader has caught up.
     pub source: Option<Source>,
     /// Complete revisions, in order.
     pub records: Vec<(Revision, Record)>,
-    /// Their authors, as far as known.
+    /// The authors of the revisions, where known.
     pub authors: Vec<Authorship>,
     /// Changes of leases, users and roles, in order.
     pub metadata: Vec<MetadataStep>,
@@ -249,7 +249,7 @@ pub fn settle_times(changes: &mut Changes, settle: impl Fn(Stamp) -> u64) {
 pub struct SharedMetadata(BTreeMap<Bytes, MetadataEntry>);
 
 impl SharedMetadata {
-    /// Those among the metadata of a [`State`] or a backup.
+    /// Selects the shared entries from the metadata of a [`State`] or a backup.
     pub fn of(entries: impl IntoIterator<Item = MetadataEntry>) -> SharedMetadata {
         let entries = entries.into_iter().filter_map(shared);
         SharedMetadata(entries.map(|entry| (entry.key().to_bytes(), entry)).collect())

@@ -1,4 +1,4 @@
-//! Makes sense of the times of revisions when a clock has gone back.
+//! Interprets the timestamps of revisions after a clock has stepped back.
 //!
 //! A revision keeps the time that its leader's clock showed. Forcing that past the previous one would let one fast clock spoil all later
 //! times, and would hide that anything was wrong. Instead, readers note each step back. From the steps follow *settled* times, which never

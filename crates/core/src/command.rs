@@ -264,14 +264,14 @@ pub struct Compare {
 /// How the attribute of the key must compare to the given value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CompareResult {
-    /// They are equal.
+    /// The attribute is equal.
     #[default]
     Equal,
     /// The attribute is greater.
     Greater,
     /// The attribute is less.
     Less,
-    /// They differ.
+    /// The attribute differs.
     NotEqual,
 }
 
@@ -284,9 +284,9 @@ pub enum CompareTarget {
     Create(i64),
     /// The revision of its last write; 0 if it does not exist.
     Mod(i64),
-    /// Its value. The condition never holds if the key does not exist.
+    /// The key's value. The condition never holds if the key does not exist.
     Value(Bytes),
-    /// Its lease; 0 if it has none or does not exist.
+    /// The key's lease; 0 if the key has none or does not exist.
     Lease(i64),
 }
 
@@ -300,9 +300,9 @@ pub struct Compact {
 /// Grants a lease, which expires when its TTL has passed on the cluster clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseGrant {
-    /// Its ID, not 0. The proposer chooses one if the client did not.
+    /// The lease ID, not 0. The proposer chooses one if the client did not.
     pub id: i64,
-    /// Its TTL in seconds, see [`crate::LeaseTerm::TTL_S_MIN`].
+    /// The TTL in seconds, see [`crate::LeaseTerm::TTL_S_MIN`].
     pub ttl_s: i64,
     /// The cluster clock in milliseconds, set by the leader.
     pub now_ms: u64,
@@ -311,14 +311,14 @@ pub struct LeaseGrant {
 /// Revokes a lease: all its keys are deleted at one revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseRevoke {
-    /// Its ID.
+    /// The lease ID.
     pub id: i64,
 }
 
 /// Restarts the TTL of leases.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseRenew {
-    /// Their IDs.
+    /// The lease IDs.
     pub ids: Vec<i64>,
     /// The cluster clock in milliseconds, set by the leader.
     pub now_ms: u64,
@@ -328,7 +328,7 @@ pub struct LeaseRenew {
 /// advances the cluster clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseExpire {
-    /// Their IDs. Leases that do not exist or were renewed are skipped.
+    /// The lease IDs. Leases that do not exist or were renewed are skipped.
     pub ids: Vec<i64>,
     /// The cluster clock in milliseconds, set by the leader.
     pub now_ms: u64,
@@ -337,9 +337,9 @@ pub struct LeaseExpire {
 /// A problem of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AlarmKind {
-    /// Its quota or its disk is full.
+    /// The member's quota or disk is full.
     NoSpace,
-    /// Its data is corrupt.
+    /// The member's data is corrupt.
     Corrupt,
 }
 
@@ -348,7 +348,7 @@ pub enum AlarmKind {
 pub struct Alarm {
     /// The affected member.
     pub member_id: u64,
-    /// Its problem.
+    /// The kind of problem.
     pub kind: AlarmKind,
     /// Whether the member raised the alarm automatically and also clears it. Otherwise it stays until a
     /// client clears it.

@@ -67,7 +67,7 @@ impl State {
         };
         let is_current = |id: &u64| *id == source.cutover;
         match change {
-            // It is repeated if its response was lost.
+            // `Begin` is idempotent, because it is retried if its response was lost.
             StandbyChange::Begin(again) if *again == source => {}
             StandbyChange::Begin(_) => return Err(StandbyError::NotEmpty.into()),
             StandbyChange::Copy(copied) => self.copy(copied, effects)?,
@@ -78,7 +78,7 @@ impl State {
                 };
                 self.set_source(Some(source), effects);
             }
-            // It is repeated as well.
+            // `Abandon` may be retried too.
             StandbyChange::Abandon { .. } if source.cutover == 0 => {}
             StandbyChange::Abandon { id } | StandbyChange::Promote { id, .. } if !is_current(id) => {
                 return Err(StandbyError::OtherCutover.into());
@@ -101,7 +101,7 @@ impl State {
         let cutover = match (self.source, stops_writes) {
             (None, true) => 0,
             (None, false) if self.is_unused() => 0,
-            // It was meant for the standby that this cluster was until its promotion.
+            // The command was addressed to a standby, but this cluster has since been promoted.
             (None, false) => return Err(StandbyError::NotStandby.into()),
             (Some(source), _) if source.has_diverged() => return Err(StandbyError::OtherCutover.into()),
             // Only one successor gets its confirmation, and none while this cluster is taking over itself.

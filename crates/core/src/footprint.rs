@@ -1,8 +1,8 @@
 //! Estimates the memory that a state takes, for the quota.
 //!
-//! It follows from the contents alone, so members with the same contents agree on it, and a restart does not change it. The sizes
-//! therefore assume the worst: lists that have just grown, half-empty B-trees, and keys without a common prefix. They include the
-//! allocator's overhead.
+//! The estimate depends only on the contents, so members with the same contents agree on it, and a restart does not change it.
+//! The sizes therefore assume the worst case: vectors that have just grown, half-empty B-trees, and keys without a common prefix.
+//! They include the allocator's overhead.
 
 use crate::history::History;
 use crate::key::Key;

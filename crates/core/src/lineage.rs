@@ -50,11 +50,11 @@ pub struct Tenure {
 /// What the data of two clusters say about their histories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Evidence {
-    /// They have written the same thing at the same revision.
+    /// Both clusters have the same write at the same revision.
     Confirms,
-    /// They have written different things at the same revision.
+    /// The clusters have different writes at the same revision.
     Contradicts,
-    /// Neither, such as after a compaction.
+    /// There is nothing to compare, for example after a compaction.
     Lacking,
 }
 
@@ -79,7 +79,7 @@ impl Lineage {
         }
     }
 
-    /// The same, as one that continues `parent` after a revision. With `None`, it is not known which history that was.
+    /// Marks this history as a fork of `parent` after `revision`. `None` means that the parent is unknown.
     #[must_use]
     pub fn forked_from(mut self, parent: Option<&Lineage>, revision: i64, is_forced: bool) -> Lineage {
         let fork = Fork {
@@ -98,7 +98,7 @@ impl Lineage {
         self
     }
 
-    /// That of its current primary.
+    /// Identifies the current primary by the history's ID and its number of promotions.
     pub fn tenure(&self) -> Tenure {
         Tenure {
             history: self.id,
@@ -125,7 +125,7 @@ impl Lineage {
         own.len() > 1 && meet(&own, &other.ids(|fork| fork.is_forced))
     }
 
-    /// Its ID, and those of its ancestors up to the first fork that does not meet a condition.
+    /// The IDs of this history and of its ancestors, up to the first fork that fails `condition`.
     fn ids(&self, condition: impl Fn(&Fork) -> bool) -> Vec<u64> {
         let forks = self.ancestors.iter().take_while(|fork| condition(fork));
         std::iter::once(self.id)

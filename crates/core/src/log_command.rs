@@ -1,4 +1,4 @@
-//! Everything that an entry of the log can ask for.
+//! The commands that a Raft log entry can carry.
 
 use std::borrow::Cow;
 
@@ -27,9 +27,9 @@ pub enum LogCommand<'a> {
     },
     /// The copy of a revision that is too large for [`LogCommand::Copy`].
     CopyLarge {
-        /// Its records.
+        /// The revision's records.
         revision: LargeRevision,
-        /// Its author.
+        /// The revision's author.
         authors: Vec<Authorship>,
     },
     /// A change of the cluster's charter. The node keeps that beside its members, so only the command inside reaches a store.

@@ -72,9 +72,9 @@ pub enum MetadataEntry {
     },
     /// A lease.
     Lease {
-        /// Its ID, not 0.
+        /// The lease ID, not 0.
         id: i64,
-        /// Its TTL and expiry.
+        /// The lease's TTL and expiry.
         term: LeaseTerm,
     },
     /// A user, a role or the authentication settings.

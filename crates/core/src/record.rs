@@ -44,7 +44,7 @@ impl Revision {
 pub struct KeyValue {
     /// The key.
     pub key: Bytes,
-    /// Its value.
+    /// The value.
     pub value: Bytes,
     /// The revision at which the key was last created.
     pub create_revision: i64,

@@ -45,9 +45,9 @@ pub enum Response {
     Auth,
     /// To a lease grant.
     LeaseGrant {
-        /// Its ID.
+        /// The lease ID.
         id: i64,
-        /// Its TTL in seconds.
+        /// The granted TTL in seconds.
         ttl_s: i64,
     },
     /// To a lease revocation.

@@ -18,9 +18,9 @@ pub enum RestoreError {
     Impossible {
         /// The invalid record.
         at: Revision,
-        /// Its creation revision.
+        /// The record's creation revision.
         create_revision: i64,
-        /// Its version.
+        /// The record's version.
         version: i64,
     },
     /// There is a record above the stored current revision.

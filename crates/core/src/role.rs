@@ -1,4 +1,4 @@
-//! What a cluster is to another one. [`Source`] is the stored form, with its states in sentinels; this is their only decoder.
+//! A cluster's role in standby replication. [`Source`] stores the role as sentinel values, which only this module decodes.
 
 use crate::{ERA_REVISIONS, Source, State};
 
@@ -7,7 +7,7 @@ use crate::{ERA_REVISIONS, Source, State};
 pub struct Epoch(pub i64);
 
 impl Epoch {
-    /// That of a cluster that was never promoted by force.
+    /// The epoch of a cluster that was never promoted by force.
     pub const FIRST: Epoch = Epoch(0);
 
     /// The epoch of a revision.
@@ -24,18 +24,18 @@ impl Epoch {
 /// The replicated state of a cluster, as far as failover is concerned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It accepts writes.
+    /// The cluster accepts writes.
     Primary,
     /// A new standby that has not reached its source yet.
     Unidentified,
-    /// It has a part of a full backup, which is no state that its source ever had.
+    /// The standby has copied part of a full backup, so its data is not a state that the source ever had.
     Seeding {
         /// The ID of the source.
         of: u64,
         /// The revision of the backup.
         until: i64,
     },
-    /// It applies the changes of its source.
+    /// The standby applies the changes of its source.
     Following {
         /// The ID of the source.
         of: u64,
@@ -111,9 +111,9 @@ impl Role {
 /// A promotion that an operator has asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Promotion {
-    /// It needs the last write of the primary. The number is not 0.
+    /// A promotion that waits for the primary's last write. The number is not 0.
     Planned(u64),
-    /// It goes ahead without the primary.
+    /// A promotion that proceeds without the primary.
     Forced,
 }
 

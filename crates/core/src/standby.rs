@@ -11,7 +11,7 @@ use crate::{AuthMetadata, Record, Revision, nesting::decode_limited};
 /// The cluster that a standby copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Source {
-    /// Its ID.
+    /// The source's cluster ID.
     pub cluster_id: u64,
     /// The revision of the backup with which the copy begins. Before it is reached, keys are missing. Negative in a cluster that has
     /// accepted writes until it was fenced, see [`Source::fenced`].
@@ -26,7 +26,7 @@ pub const ERA_REVISIONS: i64 = 1_000_000_000_000;
 
 /// The `backup_revision` of a cluster that has diverged.
 const DIVERGED: i64 = -1;
-/// That of a fenced cluster whose successor is known to have taken over. It is below those of all tokens.
+/// The `backup_revision` of a fenced cluster whose successor is known to have taken over. Lower than the encoding of any token.
 const SUCCEEDED: i64 = DIVERGED - 2 - u32::MAX as i64;
 /// The `cutover` of a [`StandbyChange::Begin`] that is a redirection.
 const REDIRECTED: u64 = u64::MAX;
@@ -88,12 +88,12 @@ pub enum StandbyChange {
     Copy(Copied),
     /// Begins a cutover, instead of any earlier one.
     Cutover {
-        /// Its ID, not 0.
+        /// The cutover's ID, not 0.
         id: u64,
     },
     /// Ends a cutover without a promotion.
     Abandon {
-        /// Its ID.
+        /// The cutover's ID.
         id: u64,
     },
     /// Ends the standby: the cluster accepts writes from now on.

@@ -1,4 +1,4 @@
-//! Walks through the index in slices, for questions about many keys: who has which writes, and how large they are.
+//! Scans the key index in bounded slices, to list the writes or sizes of many keys.
 
 use bytes::Bytes;
 
@@ -9,7 +9,7 @@ use crate::{KeyRange, Revision, State};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeyWrite {
-    /// Where its record is.
+    /// The revision of the write's record.
     pub at: Revision,
     /// The version of the key after it: 1 if it created the key, 0 if it deleted it.
     pub version: i64,
@@ -18,8 +18,8 @@ pub struct KeyWrite {
 }
 
 impl State {
-    /// Shows `visit` the writes of up to `max_keys` keys of a range, including deleted ones, as far as they are not compacted. Those of
-    /// a key come newest first, from the revision `through` on, until `visit` returns false. Returns the key to continue with.
+    /// Calls `visit` with the uncompacted writes of up to `max_keys` keys of a range, including deleted keys. A key's writes come
+    /// newest first, starting at revision `through`, until `visit` returns false. Returns the key to continue with.
     pub fn visit_writes(
         &self,
         keys: KeyRange<'_>,
@@ -41,8 +41,8 @@ impl State {
         })
     }
 
-    /// Shows `visit` each existing one of up to `max_keys` keys, with the bytes of the key and its value. Returns the key to continue
-    /// with.
+    /// Examines up to `max_keys` keys, and calls `visit` with each existing key and the size in bytes of key and value. Returns
+    /// the key to continue with.
     pub fn visit_sizes(
         &self,
         from: &[u8],
@@ -88,7 +88,7 @@ impl State {
 /// Where a value is, and the size of key and value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stored {
-    /// The place of its put.
+    /// The revision of the put.
     pub at: Revision,
     /// The bytes of key and value.
     pub bytes: usize,
@@ -99,12 +99,12 @@ pub struct Stored {
 pub struct Trail<'a>(Option<&'a History>);
 
 impl<'a> Trail<'a> {
-    /// That of any key.
+    /// The writes of `key`; empty if the key is unknown.
     pub fn of(state: &'a State, key: &[u8]) -> Trail<'a> {
         Trail(state.index.get(key))
     }
 
-    /// Shows `visit` up to `max_keys` keys of a range, including deleted ones. Returns the key to continue with.
+    /// Calls `visit` with up to `max_keys` keys of a range, including deleted ones. Returns the key to continue with.
     pub fn visit(
         state: &State,
         keys: KeyRange<'_>,

@@ -1,4 +1,5 @@
-//! What the index knows about the records of a store, by revision. A store checks against it what it gets for a damaged block.
+//! Lists the records that a store must contain according to the key index. The repair of a damaged block checks replacement
+//! records against this list.
 
 use bytes::Bytes;
 
@@ -9,9 +10,9 @@ use crate::{RecordHead, Revision, State};
 /// A write that has not been swept.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unswept {
-    /// Its key.
+    /// The key that was written.
     pub key: Bytes,
-    /// False if a compaction has made it garbage.
+    /// False if the write is compacted, and only waits for the sweep.
     pub is_kept: bool,
     point: Point,
 }
@@ -43,17 +44,17 @@ impl Unswept {
         next
     }
 
-    /// Where its record is.
+    /// The revision of the write's record.
     pub fn at(&self) -> Revision {
         self.point.revision()
     }
 
-    /// Whether it deleted the key.
+    /// Whether the write deleted the key.
     pub fn is_deletion(&self) -> bool {
         self.point.is_deletion()
     }
 
-    /// Whether a record has its key, version, revision of creation and length.
+    /// Whether a record has this write's key, version, creation revision and length.
     pub fn matches(&self, head: RecordHead<'_>) -> bool {
         point(self.at(), head).is_ok_and(|(key, point)| key == self.key && point == self.point)
     }

@@ -20,7 +20,7 @@ pub enum AuthCommand {
     Disable,
     /// Adds a user without roles.
     UserAdd {
-        /// Its name, not empty.
+        /// The user name, not empty.
         name: String,
         /// The hash of its password. Without one, the user cannot log in with a password.
         password: Option<PasswordHash>,
@@ -29,12 +29,12 @@ pub enum AuthCommand {
     },
     /// Removes a user. Its tokens become invalid.
     UserDelete {
-        /// Its name.
+        /// The user name.
         name: String,
     },
     /// Sets a user's password. Its tokens become invalid.
     UserChangePassword {
-        /// Its name.
+        /// The user name.
         name: String,
         /// As in [`AuthCommand::UserAdd`].
         password: Option<PasswordHash>,
@@ -55,12 +55,12 @@ pub enum AuthCommand {
     },
     /// Adds a role without permissions.
     RoleAdd {
-        /// Its name, not empty.
+        /// The role name, not empty.
         name: String,
     },
     /// Removes a role, and revokes it from all users.
     RoleDelete {
-        /// Its name.
+        /// The role name.
         name: String,
     },
     /// Grants a permission to a role. It replaces an earlier one for the same range.
@@ -79,7 +79,7 @@ pub enum AuthCommand {
     },
     /// Replaces the hash of a user's password with another one of the same password. Its tokens stay valid.
     UserRehash {
-        /// Its name.
+        /// The user name.
         name: String,
         /// The hash to replace. If the user has another one by now, nothing changes.
         old: PasswordHash,
@@ -158,7 +158,7 @@ pub enum PermissionKind {
     Read,
     /// Putting and deleting.
     Write,
-    /// Both.
+    /// Reading and writing.
     ReadWrite,
 }
 

@@ -12,16 +12,16 @@ pub enum AuthMetadata {
     Settings(Settings),
     /// A user.
     User {
-        /// Its name.
+        /// The user name.
         name: String,
-        /// Its roles and credentials.
+        /// The user's roles and credentials.
         user: User,
     },
     /// A role.
     Role {
-        /// Its name.
+        /// The role name.
         name: String,
-        /// Its permissions, ordered by range.
+        /// The role's permissions, ordered by range.
         permissions: Vec<Permission>,
     },
 }

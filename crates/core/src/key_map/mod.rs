@@ -1,7 +1,7 @@
 //! An ordered map with compressed keys.
 //!
-//! It is a B+ tree. Neighbouring keys usually begin alike, as in `/registry/pods/default/web-1`, so a page stores their
-//! common prefix once, and behind it the rest of each key:
+//! The map is a B+ tree. Neighbouring keys usually share a prefix, as in `/registry/pods/default/web-1`, so a page stores that
+//! prefix once, followed by the suffix of each key:
 //!
 //! ```text
 //! /registry/pods/default/web- │ 1 │ 2 │ 3
