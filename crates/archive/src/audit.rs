@@ -1,4 +1,4 @@
-//! Checks that the newest point of a timeline can be restored, and says when a full backup is due.
+//! Checks that the newest point of a timeline can be restored, and decides when a full backup is due.
 
 use std::time::Duration;
 

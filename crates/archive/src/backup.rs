@@ -21,7 +21,7 @@ pub(crate) const ALTERED: &str = "is altered: its hash does not match";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct BackupInfo {
-    /// Its object, below the URL of the archive.
+    /// The name of the backup's object, relative to the archive's URL.
     pub name: String,
     /// The cluster.
     pub cluster_id: u64,
@@ -93,7 +93,7 @@ impl Archive {
         let objects = self.list(&folder, "0").await?;
         for object in &objects {
             let name = format!("{folder}/{}", object.location.filename().unwrap_or_default());
-            // It may have been deleted since the list was made.
+            // The object may have been deleted since the listing.
             if name.ends_with(INFO)
                 && let Some(mut bytes) = self.get(&name).await?
             {
@@ -108,11 +108,11 @@ impl Archive {
                 object.size == backup.bytes && object.location.as_ref().ends_with(&backup.name)
             };
             if !objects.iter().any(is_listed) {
-                // It may have been written since the list began.
+                // The backup may have been written since the listing began.
                 backup.absence = absence(backup, self.size_of(&backup.name).await?);
             }
         }
-        // One that replaces a lost backup can have the same contents.
+        // The replacement for a lost backup can have the same contents as the lost one.
         backups.sort_by_key(|backup| {
             (
                 backup.span,

@@ -1,4 +1,4 @@
-//! The calls of the object store.
+//! Requests to the object store that holds an archive.
 
 use std::{
     fmt,

@@ -1,8 +1,8 @@
-//! Which timeline a restore takes, and when only an operator can tell.
+//! Chooses the default timeline for a restore, and detects when the operator has to choose.
 //!
-//! A restored cluster replaces the one that it was restored from, unless that one goes on: then the restore was for practice, or the old
-//! cluster was not stopped. The archive cannot know which. No clock decides whether a cluster went on. While it is the primary, it notes the
-//! newest timeline that it has seen, in its own.
+//! A restored cluster supersedes its source, unless the source keeps running. In that case either the restore was a drill or the
+//! old cluster was not stopped, and the archive cannot tell which. Detecting this needs no clock: a primary records in its own
+//! timeline the newest timeline that it has seen.
 
 use kv_core::{
     Source,
@@ -102,7 +102,7 @@ fn rank(timelines: &mut [Timeline]) {
     let place = |timeline: &Timeline| {
         let (is_primary, unix_ms) = by_time(timeline);
         let order = match timeline.lineage() {
-            // One whose end cannot be read may have had any number of promotions.
+            // A timeline whose last segment is unreadable may have had any number of promotions.
             Some(lineage) => {
                 let end = timeline
                     .head
@@ -122,7 +122,7 @@ fn rank(timelines: &mut [Timeline]) {
     }
 }
 
-/// Whether it has anything to restore, and has not been replaced by force.
+/// The primary sort key: whether the timeline has anything to restore, and whether no forced promotion has replaced it.
 fn standing(timeline: &Timeline) -> (bool, bool) {
     (
         !timeline.backups.is_empty() || !timeline.problems.is_empty(),
@@ -130,7 +130,8 @@ fn standing(timeline: &Timeline) -> (bool, bool) {
     )
 }
 
-/// One whose end cannot be read may be the latest. Then a restore fails with that damage, and does not take an older one.
+/// A timeline whose last segment is unreadable may be the latest. A restore must fail on that damage instead of taking an older
+/// one.
 fn by_time(timeline: &Timeline) -> (bool, u64) {
     timeline
         .head
@@ -165,7 +166,7 @@ fn is_handed_back(timeline: &Timeline, to: &Timeline) -> bool {
         && own.to.revision <= theirs.to.revision
 }
 
-/// Each comes with the first timeline of its history.
+/// Each timeline is paired with the number of the first timeline of its history.
 fn are_rivals(one: (&Timeline, u32), other: (&Timeline, u32)) -> bool {
     planted!("practice-restore-takes-over" => return false);
     let ((earlier, _), (later, later_first)) = if one.1 < other.1 {
@@ -244,7 +245,7 @@ mod tests {
     fn a_later_timeline_without_a_backup_is_upcoming() {
         let upcoming_if_damaged = |number: usize| {
             let mut timelines = [renamed(1, 9, None), renamed(2, 12, None)];
-            // That counts as something to restore.
+            // A damaged timeline counts as having something to restore.
             timelines[number - 1]
                 .problems
                 .push(ArchiveError::Store(String::new()));

@@ -1,4 +1,4 @@
-//! Deadlines for the object store, which measure progress. The library's own one is for a whole request, however large.
+//! Progress-based timeouts for the object store. The timeout of `object_store` covers a whole request, regardless of its size.
 
 use std::{
     sync::{

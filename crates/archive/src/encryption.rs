@@ -1,4 +1,5 @@
-//! Encryption with [age](https://age-encryption.org), so that what a node has written can only be read with a key that it does not have.
+//! Public-key encryption with [age](https://age-encryption.org), so that nodes can write an archive without being able to decrypt
+//! it.
 
 use std::{
     collections::BTreeSet,

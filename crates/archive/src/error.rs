@@ -1,4 +1,4 @@
-//! Why an archive cannot be written or read.
+//! Errors of reading and writing an archive.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! Checks the readers of segments, for the fuzz target and its twin. Encryption is left out: the library age parses that.
+//! Checks the readers of segments, for a fuzz target and a property test. Encryption is left out: the library age parses that.
 
 use std::sync::Arc;
 

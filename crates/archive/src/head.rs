@@ -1,4 +1,4 @@
-//! Where a timeline ends.
+//! The head of a timeline: its newest segment.
 
 use crate::Header;
 
@@ -8,7 +8,7 @@ use crate::Header;
 pub struct Head {
     /// The timeline.
     pub timeline: u32,
-    /// Its header.
+    /// The header of the newest segment.
     pub header: Header,
     pub(crate) hash: String,
 }

@@ -1,4 +1,4 @@
-//! A continuous backup in an object store: how it is written, kept small, and read back.
+//! Continuous backup to an object store: upload, merging, retention and restore.
 //!
 //! ```text
 //! URL/0001/                       a timeline: what one cluster has of one history. A restored or promoted one begins the next
@@ -17,9 +17,10 @@
 //! **Histories stay apart.** Each segment names its [`internals::Writer`]. A cluster continues only its own timeline, and deletes only those of its
 //! own history.
 //!
-//! **Nothing is deleted on trust.** A merged object is read back before its parts go, and a full backup before those that it replaces.
+//! **Verify before deleting.** A merged object is read back before its parts are deleted, and a full backup before those that it
+//! replaces.
 //!
-//! **Nodes need no key.** Headers are plain, and merging only joins segments. So all that is encrypted stays so.
+//! **Nodes need no decryption key.** Headers are not encrypted, and merging only concatenates segments.
 //!
 //! | module | contents |
 //! | --- | --- |

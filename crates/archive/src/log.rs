@@ -6,12 +6,12 @@ use bytes::Bytes;
 
 use crate::{Archive, ArchiveError, Segment};
 
-/// Why a segment is refused that is intact itself.
+/// The error for an intact segment that breaks the hash chain.
 pub(crate) const UNLINKED: &str = "does not continue the segment before it";
 
-/// An object has at most so many segments. So a reader need not list those that begin much earlier than the one that it wants.
+/// Maximum number of segments per object. Bounds how far before a wanted segment a reader must start listing.
 pub(crate) const SEGMENTS_MAX: u64 = 2048;
-/// How often the objects are listed before one counts as missing. A list can miss both a merged object and those that it replaces.
+/// Listings made before an object counts as missing. During a merge, a listing can miss both the merged object and its parts.
 const LOOKS: usize = 3;
 
 /// An object with consecutive segments.
@@ -136,7 +136,7 @@ impl LogReader {
         self.next_in_object()
     }
 
-    /// Goes on with this object, and no other that has the same segments.
+    /// Continues reading from exactly this object, even if another one has the same segments.
     pub(crate) async fn open(&mut self, object: LogObject) -> Result<(), ArchiveError> {
         let name = object.name(self.timeline);
         let bytes = self.archive.get(&name).await?;

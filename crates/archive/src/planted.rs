@@ -1,4 +1,4 @@
-//! Known mistakes for the simulation to find, see tests/planted.
+//! Deliberately injected bugs that the simulation must detect, see tests/planted.
 
 /// Makes a mistake if it is enabled, see `quorate_planted::when`. Without the feature `planted`, this does nothing.
 macro_rules! planted {

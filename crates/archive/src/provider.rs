@@ -1,7 +1,7 @@
-//! The object store of a URL, with the settings from its provider's variables.
+//! Builds the object store client for a URL, configured by the provider's environment variables.
 //!
-//! The library panics at its first request if a setting does not fit into a URL or a header. That would end one leader after the other,
-//! so all settings are checked here, when a node starts.
+//! `object_store` panics on its first request if a setting is invalid in a URL or a header. That would crash each leader in turn,
+//! so all settings are validated here, at startup.
 
 use std::{str::FromStr, sync::Arc};
 

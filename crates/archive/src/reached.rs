@@ -1,4 +1,4 @@
-//! Points that an archive has.
+//! Restorable points of an archive.
 
 use std::fmt;
 
@@ -10,9 +10,9 @@ use crate::Header;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Reached {
-    /// Its revision.
+    /// The revision of the point.
     pub revision: i64,
-    /// A time at which that was the current one, in milliseconds since 1970.
+    /// A time at which that revision was current, in milliseconds since 1970.
     pub unix_ms: u64,
 }
 

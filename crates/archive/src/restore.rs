@@ -1,4 +1,4 @@
-//! The state at a point: a full backup, and the changes from there to the point.
+//! Point-in-time restore: reads a full backup, and replays the archived changes up to the target.
 
 mod interval;
 

@@ -1,4 +1,4 @@
-//! The bytes of a segment.
+//! The encoding of a segment, the unit in which changes are archived.
 //!
 //! ```text
 //! "QAR1", length of the header u32 LE, length of the payload u64 LE, header as JSON, payload, BLAKE3 of all that
@@ -26,7 +26,7 @@ const LEVEL: i32 = 1;
 pub struct Header {
     /// The cluster that wrote it.
     pub cluster_id: u64,
-    /// Its number in the timeline.
+    /// The segment's number in its timeline.
     pub sequence: u64,
     /// The first segment of its span: no change is missing from that one on.
     pub span: u64,
@@ -60,12 +60,12 @@ pub struct Header {
 pub struct Writer {
     /// Random for each cluster. Indexes of the log mean nothing in another one, even if that has the same ID and history.
     pub incarnation: u64,
-    /// Its history.
+    /// The cluster's history.
     pub lineage: Lineage,
 }
 
 impl Header {
-    /// Its history, if that is known.
+    /// The history of the cluster that wrote the segment, if known.
     #[doc(hidden)]
     pub fn lineage(&self) -> Option<&Lineage> {
         self.writer.as_ref().map(|writer| &writer.lineage)
@@ -75,10 +75,10 @@ impl Header {
 /// A segment whose hash has been checked.
 #[derive(Debug, Clone)]
 pub struct Segment {
-    /// Its header.
+    /// The decoded header.
     pub header: Header,
     pub(crate) hash: String,
-    /// All of it.
+    /// The whole encoded segment.
     pub(crate) bytes: Bytes,
     payload: Bytes,
 }

@@ -14,7 +14,7 @@ use crate::{
 
 /// What the archive needs from the leader of a cluster.
 pub trait Cluster: Sync {
-    /// Its ID.
+    /// The cluster ID.
     fn id(&self) -> u64;
 
     /// Whether it has got its data from another cluster, by a restore or as a standby. Only such a cluster may begin a timeline beside
@@ -27,7 +27,7 @@ pub trait Cluster: Sync {
     /// The changes after a position, as `kv_store::Store::changes` reads them, with their time; `None` if some are compacted.
     fn changes(&self, from: Position) -> impl Future<Output = Result<Option<Changes>, ArchiveError>> + Send;
 
-    /// Its identity, once it has one. That is at least as new as all changes that it has returned.
+    /// The cluster's identity, once it has one. The identity is at least as recent as all changes returned so far.
     #[doc(hidden)]
     fn writer(&self) -> Option<Writer> {
         None
@@ -396,9 +396,9 @@ async fn now(cluster: &impl Cluster) -> Result<Changes, ArchiveError> {
 /// What a cluster is to a timeline with its ID. Clusters with the same flags have the same ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Succession {
-    /// It has the history that ends there.
+    /// The cluster has the history with which the timeline ends.
     Continues,
-    /// It has written the timeline, but has lost a part of that since.
+    /// The cluster wrote the timeline, but has since lost some of those writes.
     RolledBack,
     /// The cluster did not write the timeline, has another history by now, or has founded the same history again.
     Other,

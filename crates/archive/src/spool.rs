@@ -1,4 +1,4 @@
-//! Files that hold what does not fit into memory.
+//! Temporary files for data that does not fit into memory.
 
 use std::{
     fs::{self, File},

@@ -10,18 +10,18 @@ use crate::{Archive, ArchiveError};
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Successor {
-    /// It waits for the last write, see [`Source::fenced`].
+    /// The successor waits for the primary's last write, see [`Source::fenced`].
     Waiting {
-        /// Its ID.
+        /// The successor's cluster ID.
         cluster_id: u64,
         /// Names the attempt.
         token: u32,
     },
-    /// It has taken over by force.
+    /// The successor has taken over by force.
     Forced {
-        /// Its ID.
+        /// The successor's cluster ID.
         cluster_id: u64,
-        /// Its first revision since.
+        /// The successor's first revision after the takeover.
         revision: i64,
     },
 }

@@ -11,9 +11,9 @@ use crate::{
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Timeline {
-    /// Its number, from 1.
+    /// The timeline's number, starting at 1.
     pub number: u32,
-    /// Its full backups, the oldest first.
+    /// The full backups, oldest first.
     pub backups: Vec<BackupInfo>,
     /// The header of its newest segment, unless that is damaged.
     pub head: Option<Header>,
@@ -33,9 +33,9 @@ pub struct Timeline {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Span {
-    /// Its first point, which is a full backup.
+    /// The first restorable point, which is a full backup.
     pub first: Reached,
-    /// Its last point.
+    /// The last restorable point.
     pub last: Reached,
     /// The number of its full backups.
     pub backups: usize,
@@ -71,7 +71,7 @@ impl Timeline {
             .sum()
     }
 
-    /// Its history, unless 0.1.2 wrote it last.
+    /// The timeline's history, unless release 0.1.2 wrote to it last.
     #[doc(hidden)]
     pub fn lineage(&self) -> Option<&Lineage> {
         match &self.head {

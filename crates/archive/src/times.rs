@@ -1,4 +1,4 @@
-//! How the times of a timeline are to be read now, given the steps of its cluster's clock.
+//! Interprets the timestamps of a timeline whose cluster's clock has stepped back.
 
 use std::time::SystemTime;
 

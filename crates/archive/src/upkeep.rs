@@ -8,7 +8,7 @@ use crate::{
     log::{LogObject, SEGMENTS_MAX, cover, name_of},
 };
 
-/// So many objects of one level become one of the next. With two levels, an hour of segments leaves about 70 objects at most.
+/// The number of objects merged into one of the next level. With two levels, an hour of segments leaves at most about 70 objects.
 const FAN_IN: usize = 32;
 /// Objects of this size are left alone, and merging makes none larger than four times that. They are read into memory.
 const FULL_BYTES: u64 = 8 << 20;
@@ -223,7 +223,7 @@ impl Archive {
         self.delete(expiry.objects.iter().map(|old| old.name(head.timeline)).collect())
             .await?;
         for number in expiry.timelines {
-            // Its successor stays, in case its cluster returns.
+            // Keep the `successor` object, which fences the timeline's cluster if it returns.
             for folder in ["backup", "log"].map(|folder| format!("{number:04}/{folder}")) {
                 let objects = self.list(&folder, "0").await?;
                 let names = objects.iter().filter_map(|object| object.location.filename());

@@ -1,7 +1,7 @@
-//! Times after the end of one timeline, and before the full backups of the next.
+//! Handles a restore to a time between the end of one timeline and the first full backup of the next.
 //!
-//! The end is the right state only if the next cluster had changed nothing by then. It may have: its first backups may have expired, have
-//! come late, or have the time of a fast clock.
+//! The end of the earlier timeline is the correct state only if the next cluster had written nothing by that time. This is not a
+//! given: its first backups may have expired, been taken late, or been stamped by a fast clock.
 
 use std::path::Path;
 
