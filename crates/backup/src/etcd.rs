@@ -132,7 +132,7 @@ pub struct Summary {
 struct Walked {
     checksum: u32,
     entries: u64,
-    /// That of the last record.
+    /// The revision of the last record.
     revision: i64,
 }
 
@@ -330,7 +330,7 @@ impl<F: ReadAt> Database<F> {
         let mut metadata = Vec::new();
         for entry in self.entries("lease") {
             let lease = decode::<Lease>(&entry?.value)?;
-            // Its time begins again when the cluster starts.
+            // The lease's TTL restarts when the cluster starts.
             let term = LeaseTerm {
                 ttl_s: lease.ttl_s,
                 expires_at_ms: lease.ttl_s.unsigned_abs().saturating_mul(1000),

@@ -43,7 +43,7 @@ pub fn last_index(dir: &Path) -> io::Result<u64> {
     let files = fs::read_dir(dir)?.map(|file| file.map(|file| file.path()));
     let mut files: Vec<_> = files.collect::<io::Result<_>>()?;
     files.retain(|file| file.extension().is_some_and(|extension| extension == "wal"));
-    // Their names begin with a number. The last one may not contain a write yet.
+    // File names begin with a sequence number. The last file may not contain a write yet.
     files.sort();
     for file in files.iter().rev() {
         if let Some(index) = last_entry(fs::read(file)?.into()) {
@@ -75,7 +75,7 @@ fn last_entry(mut file: Bytes) -> Option<u64> {
             last = if entry.kind == 0 && !entry.data.is_empty() {
                 Some(entry.index)
             } else {
-                // It may replace later entries.
+                // This entry is not a write, but it may overwrite entries at or after its index.
                 last.map(|last: u64| last.min(entry.index.saturating_sub(1)))
             };
         }

@@ -15,7 +15,7 @@ const FILE: &str = "restore.quorate.member.json";
 /// A member of the cluster that starts from a backup. Its node needs no flags to create that cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Founder {
-    /// Its name, which is one of `members`.
+    /// The member's name, which is a key of `members`.
     pub name: String,
     /// The peer URLs of all founders, by name.
     pub members: BTreeMap<String, Vec<String>>,

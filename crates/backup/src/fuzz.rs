@@ -1,4 +1,4 @@
-//! Checks the reader of backups, for the fuzz target and its twin.
+//! Checks the reader of backups, for a fuzz target and a property test.
 
 use sha2::{Digest, Sha256};
 

@@ -1,7 +1,7 @@
 //! Backups: what `Maintenance.Snapshot` streams, clients save, and new clusters start from.
 //!
-//! A backup is a database file of etcd ([`etcd`]), so that etcd's own tools can read it, and etcd can be left and
-//! returned to. Release 0.1 had a format of its own ([`legacy`]).
+//! A backup is an etcd database file ([`etcd`]), so that etcd's tools can read it, and users can migrate in both directions.
+//! Release 0.1 had its own format ([`legacy`]).
 //!
 //! A bbolt file begins with the locations of everything else, so a backup reads the store twice: once to count, once to
 //! write. The only library for the format, bbolt-rs, cannot write it in one go, and maps files into memory that it then

@@ -18,7 +18,7 @@ const fn damaged(what: &'static str) -> BackupError {
 
 /// A file, or bytes in memory.
 pub trait ReadAt {
-    /// Its length.
+    /// The length in bytes.
     ///
     /// # Errors
     /// If it cannot be determined.
@@ -65,9 +65,7 @@ pub(crate) struct Reader<F> {
 /// An entry of a bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BucketEntry {
-    /// Its key.
     pub(crate) key: Bytes,
-    /// Its value.
     pub(crate) value: Bytes,
     is_bucket: bool,
 }

@@ -1,4 +1,4 @@
-//! Writes a database.
+//! Writes a backup as an etcd database.
 
 use kv_core::{
     AuthMetadata, Authorship, MetadataEntry, PasswordHash, Permission, PermissionKind, Record, Revision, User,
