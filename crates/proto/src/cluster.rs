@@ -89,11 +89,11 @@ pub struct Alarm {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Member {
-    /// Its ID.
+    /// The member ID.
     pub id: String,
-    /// Its name; empty until it has started once.
+    /// The member's name; empty until it has started once.
     pub name: String,
-    /// Its failure domain.
+    /// The member's failure domain.
     pub zone: String,
     /// `leader`, `voter` or `learner`.
     pub role: String,
@@ -131,11 +131,11 @@ pub struct Node {
     pub version: String,
     /// Time since it was started.
     pub uptime_ms: u64,
-    /// Its term.
+    /// The member's Raft term.
     pub term: u64,
     /// The leader, as far as it knows.
     pub leader: Option<String>,
-    /// Its log.
+    /// The member's Raft log.
     pub log: Log,
     /// Revision of its store.
     pub revision: i64,
@@ -188,7 +188,7 @@ pub struct Log {
 pub struct Term {
     /// The term.
     pub term: u64,
-    /// Its first entry in this log.
+    /// The index of the term's first entry in this log.
     pub from: u64,
 }
 

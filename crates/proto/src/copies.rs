@@ -1,4 +1,4 @@
-//! How far the archive and a standby are: more fields of the JSON of [`crate::cluster::Cluster`].
+//! Archive and standby status: additional fields in the JSON of [`crate::cluster::Cluster`].
 
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +29,7 @@ pub struct Copies {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Archive {
-    /// Its URL.
+    /// The archive's URL.
     pub url: String,
     /// The timeline of this cluster, once it is known.
     pub timeline: Option<u32>,
@@ -46,9 +46,9 @@ pub struct Archive {
     pub error: Option<String>,
     /// Whether the leader uploads nothing until its flags or the URL are changed.
     pub is_refused: bool,
-    /// The object that has gone from it, until a new full backup has healed that.
+    /// An object that is missing from the archive, until a new full backup makes up for it.
     pub loss: Option<String>,
-    /// Its timelines, as of the last minute.
+    /// The archive's timelines, as of the last minute.
     pub timelines: Vec<Timeline>,
 }
 
@@ -57,7 +57,7 @@ pub struct Archive {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Timeline {
-    /// Its number.
+    /// The timeline's number.
     pub number: u32,
     /// The ID of its history, in hexadecimal.
     pub history: Option<String>,
@@ -78,9 +78,9 @@ pub struct Timeline {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Range {
-    /// Its first point, which is a full backup.
+    /// The first restorable point, which is a full backup.
     pub first: Point,
-    /// Its last point.
+    /// The last restorable point.
     pub last: Point,
     /// The number of its full backups.
     pub backups: usize,
@@ -91,9 +91,9 @@ pub struct Range {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Point {
-    /// Its revision.
+    /// The revision of the point.
     pub revision: i64,
-    /// Its time, in milliseconds since 1970.
+    /// The time of the point, in milliseconds since 1970.
     pub unix_ms: u64,
 }
 
@@ -102,9 +102,9 @@ pub struct Point {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Download {
-    /// What has arrived.
+    /// Bytes received so far.
     pub bytes: u64,
-    /// Its size, if that is known.
+    /// The size of the backup in bytes, if known.
     pub total_bytes: Option<u64>,
 }
 
@@ -112,22 +112,22 @@ pub struct Download {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StandbyState {
-    /// It waits for a full backup, or copies one.
+    /// The standby waits for a full backup, or copies one.
     Seeding,
-    /// It applies the changes of its source.
+    /// The standby applies the changes of its source.
     Following,
-    /// It is taking over.
+    /// The standby is taking over.
     Promoting,
-    /// It accepts writes.
+    /// The cluster accepts writes.
     Primary,
-    /// It has handed over, and does not follow yet.
+    /// The cluster has handed over, and does not follow its successor yet.
     Fenced,
-    /// It was replaced by force.
+    /// The cluster was replaced by a forced promotion.
     Diverged,
 }
 
 impl StandbyState {
-    /// Its name in JSON.
+    /// The state's name in JSON.
     pub fn name(self) -> &'static str {
         match self {
             StandbyState::Seeding => "seeding",
@@ -150,7 +150,7 @@ pub struct Standby {
     pub state: String,
     /// `--standby-of`.
     pub of: Option<String>,
-    /// Its revision.
+    /// The standby's revision.
     pub revision: i64,
     /// The revision that the source had when it was last heard of.
     pub source_revision: Option<i64>,
@@ -169,7 +169,7 @@ pub struct Standby {
 }
 
 impl Archive {
-    /// Its state in words.
+    /// A human-readable description of the archive's state.
     pub fn in_words(&self) -> String {
         let state = match (self.revision, self.backup_unix_ms) {
             (None, _) => "has nothing from this leader yet".to_owned(),
@@ -181,14 +181,14 @@ impl Archive {
 }
 
 impl Standby {
-    /// Its state; `None` for one of a later release.
+    /// The parsed state; `None` if only a later release knows it.
     pub fn state(&self) -> Option<StandbyState> {
         use StandbyState::{Diverged, Fenced, Following, Primary, Promoting, Seeding};
         let all = [Seeding, Following, Promoting, Primary, Fenced, Diverged];
         all.into_iter().find(|state| state.name() == self.state)
     }
 
-    /// Its state in words.
+    /// A human-readable description of the standby's state.
     pub fn in_words(&self) -> String {
         let of = self.of.as_deref().unwrap_or("another cluster");
         let revision = self.revision;

@@ -1,4 +1,4 @@
-//! What the problems in a report about a cluster say besides their text.
+//! Structured details of the problems in a cluster report.
 
 use serde::{Deserialize, Serialize};
 

@@ -27,11 +27,11 @@ pub struct History {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Revision {
-    /// Its number.
+    /// The revision number.
     pub revision: i64,
-    /// Its time in RFC 3339, if that is known.
+    /// The time of the write in RFC 3339, if known.
     pub time: Option<String>,
-    /// The same in milliseconds since 1970.
+    /// The time of the write in milliseconds since 1970, if known.
     pub unix_ms: Option<u64>,
     /// Who wrote it.
     pub author: Author,
@@ -119,7 +119,7 @@ impl fmt::Display for Author {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Moment {
-    /// Its number.
+    /// The revision number.
     pub revision: i64,
     /// When it was written, in RFC 3339, if that is known.
     pub time: Option<String>,

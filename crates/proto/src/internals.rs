@@ -1,4 +1,4 @@
-//! For the other crates of Quorate. It changes without notice.
+//! Internal API for the other crates of Quorate. It can change in any release.
 
 use crate::codec::LaterFields;
 

@@ -26,7 +26,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Its name in gRPC's metrics.
+    /// The kind's name in gRPC metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -75,7 +75,7 @@ macro_rules! methods {
                 match self { $($(Method::$method => $service),*),* }
             }
 
-            /// Its name in the service.
+            /// The method's name within its service.
             pub const fn name(self) -> &'static str {
                 match self { $($(Method::$method => stringify!($method)),*),* }
             }
@@ -90,7 +90,7 @@ macro_rules! methods {
                 match self { $($(Method::$method => Kind::$kind),*),* }
             }
 
-            /// Its paths in the JSON gateway, after `/v3/`. The first one is that of etcd's documentation.
+            /// The method's paths in the JSON gateway, after `/v3/`. The first is the one that etcd documents.
             pub const fn gateway_paths(self) -> &'static [&'static str] {
                 match self { $($(Method::$method => &[$($path),*]),*),* }
             }

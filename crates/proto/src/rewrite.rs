@@ -73,7 +73,7 @@ impl<'de> Visitor<'de> for DataVisitor {
 pub struct Entry {
     /// The key.
     pub key: Data,
-    /// Its value.
+    /// The value.
     pub value: Data,
 }
 
@@ -171,10 +171,10 @@ pub struct Change {
     pub action: String,
     /// The key.
     pub key: Data,
-    /// Its value so far, if it exists.
+    /// The previous value, if the key exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before: Option<Data>,
-    /// Its new value, if it gets one.
+    /// The new value, if the key gets one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<Data>,
     /// Whether the key or a value is shortened here.
