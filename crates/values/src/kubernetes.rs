@@ -93,7 +93,7 @@ pub(crate) fn fields(value: &[u8]) -> Option<Vec<String>> {
     let mut lines = Lines::default();
     match Object::parse(value)? {
         Object::Encrypted(how) => {
-            // It ends with the tag or the last block of the cipher, which differs whenever anything does.
+            // The value ends with the authentication tag or the last cipher block, which changes whenever the plaintext does.
             let end = STANDARD.encode(&value[value.len().saturating_sub(6)..]);
             lines
                 .0

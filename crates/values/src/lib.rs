@@ -1,5 +1,5 @@
-//! Values as lines for people, and the differences between two. Nodes and the command line share it, so that the console and a terminal
-//! show the same. No result contains a character that a terminal acts on, except line feeds and tabs.
+//! Renders values as human-readable lines, and diffs them. Nodes and the command line share this crate, so that the console and a
+//! terminal show the same output. No result contains terminal control characters other than line feeds and tabs.
 
 mod diff;
 mod kubernetes;

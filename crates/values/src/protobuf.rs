@@ -1,4 +1,4 @@
-//! Protocol buffers without their schema.
+//! Decodes protocol buffers without a schema.
 
 use prost::encoding::{WireType, decode_key, decode_varint};
 
