@@ -1,4 +1,4 @@
-//! Reads what people save or type: never more than a limit, and text in the encodings that their editors use.
+//! Reads user-supplied files and values, with a size limit, and decodes the text encodings that common editors use.
 //!
 //! No error contains a part of the input, which may be a secret. Callers add the name of the file or flag.
 
