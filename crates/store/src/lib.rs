@@ -70,7 +70,6 @@ mod times;
 mod upkeep;
 mod walk;
 mod writer;
-mod wrong_bit;
 
 pub use apply::Applied;
 pub use compat::{Entry, Provenance};

@@ -11,12 +11,10 @@ use crate::format::{
     u32_at,
 };
 use crate::scan::ScannedRecord;
+use crate::wrong_bit::{self, CRC32C, flip};
 
 /// Records above this size are entries.
 pub(crate) const SHORT_RECORD_BYTES: u32 = RECORD_HEADER_BYTES + MAX_STATE_BYTES as u32;
-
-/// The polynomial of CRC32C, with its bits reversed.
-const POLYNOMIAL: u32 = 0x82f6_3b78;
 
 /// The bits of a record that contain its length.
 const LENGTH_BITS: std::ops::Range<usize> = 32..64;
@@ -55,12 +53,7 @@ fn locate(bytes: &[u8], computed: u32) -> Option<usize> {
     if syndrome.is_power_of_two() {
         return Some(syndrome.trailing_zeros() as usize);
     }
-    // A CRC is linear: the effect of a bit depends only on its distance from the end.
-    let mut effect = 1;
-    (32..8 * bytes.len()).rev().find(|_| {
-        effect = (effect >> 1) ^ ((effect & 1) * POLYNOMIAL);
-        effect == syndrome
-    })
+    wrong_bit::find(CRC32C, syndrome, bytes.len() - 4).map(|bit| 32 + bit)
 }
 
 fn try_bits(
@@ -69,11 +62,11 @@ fn try_bits(
     is_valid: impl Fn(&[u8]) -> bool,
 ) -> Option<usize> {
     for bit in bits {
-        bytes[bit / 8] ^= 1 << (bit % 8);
+        flip(bytes, bit);
         if is_valid(bytes) {
             return Some(bit / 8);
         }
-        bytes[bit / 8] ^= 1 << (bit % 8);
+        flip(bytes, bit);
     }
     None
 }

@@ -70,6 +70,7 @@ mod waiting;
 mod wal;
 mod watermark;
 mod writer;
+mod wrong_bit;
 
 pub use disk::{Disk, DiskFile};
 pub use error::OpenError;
@@ -92,5 +93,10 @@ pub mod internals {
     /// Errors of real files, for the status of a node.
     pub mod incidents {
         pub use crate::incidents::{exists, note, noted, take, warn};
+    }
+
+    /// Locates a single flipped bit from a CRC.
+    pub mod wrong_bit {
+        pub use crate::wrong_bit::{CRC32, CRC32C, find, flip};
     }
 }

@@ -4,11 +4,9 @@
 //! reported as doubtful.
 
 use bytes::{Buf, Bytes};
+use kv_wal::internals::wrong_bit::{self, CRC32C};
 
-use crate::{
-    codec::{self, ENVELOPE_BYTES, Layout},
-    wrong_bit::{self, CRC32C},
-};
+use crate::codec::{self, ENVELOPE_BYTES, Layout};
 
 /// The valid value that differs from a damaged one in one bit, if there is one.
 pub(super) fn correct(key: &[u8], value: &[u8]) -> Option<Bytes> {

@@ -10,8 +10,7 @@
 use std::{fs::File, io, os::unix::fs::FileExt, path::Path};
 
 use bytes::Buf;
-
-use crate::wrong_bit::{self, CRC32, flip};
+use kv_wal::internals::wrong_bit::{self, CRC32, flip};
 
 const SEGMENT_BYTES: usize = 512 << 10;
 const SEGMENT_HEADER_BYTES: usize = 20;

@@ -1,0 +1,21 @@
+//! Locates a single flipped bit from a 32-bit CRC. The log and the store both use this to correct damage.
+
+/// The reflected polynomial of CRC-32, which sled uses.
+pub const CRC32: u32 = 0xedb8_8320;
+/// The reflected polynomial of CRC-32C.
+pub const CRC32C: u32 = 0x82f6_3b78;
+
+/// The bit of a message of length `bytes` whose flip explains `syndrome`, the XOR of the stored and the computed checksum.
+pub fn find(polynomial: u32, syndrome: u32, bytes: usize) -> Option<usize> {
+    // A CRC is linear: the effect of a bit depends only on its distance from the end.
+    let mut change = 1_u32;
+    (0..8 * bytes).rev().find(|_| {
+        change = (change >> 1) ^ ((change & 1) * polynomial);
+        change == syndrome
+    })
+}
+
+/// Inverts a bit. Bit 0 is the least significant bit of the first byte.
+pub fn flip(bytes: &mut [u8], bit: usize) {
+    bytes[bit / 8] ^= 1 << (bit % 8);
+}
