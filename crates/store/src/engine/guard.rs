@@ -135,6 +135,17 @@ pub(crate) fn noted<T>(dir: &Path, result: Result<T, EngineError>) -> Result<T, 
     result
 }
 
+/// Converts the error of a sync.
+///
+/// If the file system reports only during the sync that it is full, data was lost. As with sled, the engine
+/// must then be reopened.
+pub(super) fn failed_sync(error: impl Into<EngineError>) -> EngineError {
+    match error.into() {
+        error @ EngineError::NoSpace { .. } => EngineError::SpaceRanOut(error.to_string()),
+        other => other,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

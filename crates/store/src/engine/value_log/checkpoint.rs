@@ -9,17 +9,10 @@ use bytes::Bytes;
 
 use super::{
     Batch, EngineError, ValueLog, as_slice,
-    commit::{WriterState, failed_sync},
     manifest::Manifest,
+    writer_state::{Checkpoint, WriterState},
 };
-
-/// The next manifest, while it is being written.
-pub(super) struct Checkpoint {
-    manifest: Manifest,
-    /// Where to continue copying; `None` once all entries are copied.
-    next: Option<Bound<Bytes>>,
-    synced_bytes: u64,
-}
+use crate::engine::guard::failed_sync;
 
 impl ValueLog {
     /// Does a slice of the work; false if there is nothing to do.

@@ -8,7 +8,11 @@ use std::{collections::BTreeSet, ops::Bound};
 
 use bytes::Bytes;
 
-use super::{EngineError, Location, ValueLog, ValueLogOptions, as_slice, commit::WriterState, files::Fill};
+use super::{
+    EngineError, Location, ValueLog, ValueLogOptions, as_slice,
+    files::Fill,
+    writer_state::{Cleaning, Effort, WriterState},
+};
 
 /// Bytes copied per slice, while writes wait. Few, because their sync competes with that of the log.
 const SLICE_BYTES: usize = 128 << 10;
@@ -16,22 +20,6 @@ const SLICE_BYTES: usize = 128 << 10;
 const LOCATIONS_PER_ENTRY: usize = if cfg!(test) { 1 } else { 32 };
 /// Number of files that are tolerated, however small they are.
 const FEW_FILES: u64 = 8;
-
-/// Which files are worth cleaning.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Effort {
-    /// As many as it takes to keep garbage below [`tolerated_bytes`].
-    Usual,
-    /// Every file up to this number that contains garbage.
-    Thorough { through: u32 },
-}
-
-/// Files that are being cleaned.
-pub(super) struct Cleaning {
-    files: BTreeSet<u32>,
-    /// Where to continue the walk; `None` at its end.
-    next: Option<Bound<Bytes>>,
-}
 
 /// The garbage that may stay: half of the live bytes, and two fifths in a large store. With less, the same values would
 /// be copied more often.

@@ -42,6 +42,7 @@ mod rebuild;
 pub(super) mod salvage;
 mod sled_bits;
 mod slot;
+mod writer_state;
 
 use std::{
     collections::BTreeMap,
@@ -59,14 +60,13 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 
 pub(crate) use self::options::Schema;
 use self::{
-    clean::Effort,
-    commit::WriterState,
     digest::Digest,
     files::Files,
     indexes::Indexes,
     locations::Locations,
     options::ValueLogOptions,
     slot::{Extent, Location, Slot},
+    writer_state::{Effort, WriterState},
 };
 use super::{Batch, Engine, EngineError, KeyRange, Scan, Size, SledOptions, guard::Guard};
 

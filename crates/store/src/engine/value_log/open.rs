@@ -13,12 +13,12 @@ use parking_lot::{Mutex, RwLock};
 
 use super::{
     Engine, EngineError, Guard, Schema, SledOptions, ValueLog, ValueLogOptions,
-    commit::WriterState,
     files::{self, Files},
     image::{Image, Recent, Source},
     indexes::{Indexes, SledIndexes},
     manifest::Manifest,
     slot::Location,
+    writer_state::WriterState,
 };
 use crate::engine::MemEngine;
 

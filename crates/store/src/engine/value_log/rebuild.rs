@@ -1,20 +1,14 @@
 //! Rebuilds an index that is in memory, or overgrown: sled reuses free space, but hardly ever returns it to the file system.
 
-use std::{ops::Bound, sync::Arc};
+use std::ops::Bound;
 
 use bytes::Bytes;
 
 use super::{
     EngineError, ValueLog, as_slice,
-    commit::{WriterState, failed_sync},
+    writer_state::{Rebuilding, WriterState},
 };
-use crate::engine::{Batch, Engine};
-
-/// An index that is being built. It contains all entries of the live one up to `next`, and possibly more.
-pub(super) struct Rebuilding {
-    index: Arc<dyn Engine>,
-    next: Option<Bound<Bytes>>,
-}
+use crate::engine::{Batch, Engine, guard::failed_sync};
 
 impl ValueLog {
     /// Does a slice of the work; false if there is nothing to do.
