@@ -26,12 +26,12 @@ impl Store {
     ) -> Result<impl Iterator<Item = Result<KeyValue, ReadError>> + use<>, ReadError> {
         let live = self.live();
         let first = &places[..places.len().min(bytes_max / size_of::<KeyValue>())];
-        let ahead = read_ahead(&live, first, bytes_max).map_err(|fault| live.witness(fault))?;
+        let ahead = read_ahead(&live, first, bytes_max).map_err(|fault| live.record_damage(fault))?;
         let read = move |at| match live.read(at, false) {
             Ok(Some(kv)) => Ok(kv),
             Ok(None) if live.core.read().state.compacted() > revision => Err(Error::Compacted.into()),
-            Ok(None) => Err(live.witness(Missing::Gone(at).into()).into()),
-            Err(fault) => Err(live.witness(fault).into()),
+            Ok(None) => Err(live.record_damage(Missing::Gone(at).into()).into()),
+            Err(fault) => Err(live.record_damage(fault).into()),
         };
         let all = places
             .into_iter()

@@ -252,7 +252,8 @@ mod tests {
     proptest! {
         #[test]
         fn keys_keep_their_order_and_come_back(a in key(), b in key()) {
-            let (a_bytes, b_bytes) = (a.to_bytes(), b.to_bytes());
+            let a_bytes = a.to_bytes();
+            let b_bytes = b.to_bytes();
             prop_assert_eq!(a.cmp(&b), a_bytes.cmp(&b_bytes));
             prop_assert_eq!(Key::from_bytes(&a_bytes), Ok(a));
         }

@@ -69,7 +69,7 @@ impl Store {
             match Store::try_hash(&live, &begin) {
                 Ok(None) => {}
                 Ok(Some(hash)) => return Ok(hash),
-                Err(ReadError::StoreFault(fault)) => return Err(live.witness(fault).into()),
+                Err(ReadError::StoreFault(fault)) => return Err(live.record_damage(fault).into()),
                 Err(error) => return Err(error),
             }
         }

@@ -64,7 +64,7 @@ impl Store {
         let mut reading = Reading {
             records: Vec::new(),
             through: None,
-            looked_at: 0,
+            examined: 0,
             bytes: 0,
             last: 0,
             limits,
@@ -76,7 +76,7 @@ impl Store {
         let engine_end = queued.first().map_or(end, |records| records[0].0.min(end));
         reading
             .engine(&live, start..engine_end, &wanted)
-            .map_err(|fault| live.witness(fault))?;
+            .map_err(|fault| live.record_damage(fault))?;
         reading.queued(&queued, start..end, &wanted);
         // A sweep may have removed records during the read, but only below the current compacted revision.
         self.readable(&live, from)?;
@@ -124,7 +124,7 @@ impl Store {
         // These values have been replaced, so caching them would only evict current ones.
         let value = |place: Option<Revision>| place.map_or(Ok(None), |at| live.read(at, false));
         let values: Result<_, _> = places.into_iter().map(value).collect();
-        values.map_err(|fault| live.witness(fault))
+        values.map_err(|fault| live.record_damage(fault))
     }
 
     /// The put at a revision taken from the key index; `None` if it has been compacted since. The value is not added to the
@@ -134,7 +134,7 @@ impl Store {
     /// [`StoreFault`] if it cannot be read.
     pub fn put_at(&self, at: Revision) -> Result<Option<KeyValue>, StoreFault> {
         let live = self.live();
-        live.read(at, false).map_err(|fault| live.witness(fault))
+        live.read(at, false).map_err(|fault| live.record_damage(fault))
     }
 }
 
@@ -151,7 +151,7 @@ struct Reading {
     records: Vec<(Revision, Record)>,
     /// The last revision to return, once a limit is reached.
     through: Option<i64>,
-    looked_at: usize,
+    examined: usize,
     bytes: usize,
     /// The revision of the last examined record.
     last: i64,
@@ -161,12 +161,12 @@ struct Reading {
 impl Reading {
     /// Whether to examine the record at `at`. Ends the read at a limit.
     fn admit(&mut self, at: Revision) -> bool {
-        let full = self.looked_at >= self.limits.records_max || self.bytes >= self.limits.bytes_max;
+        let full = self.examined >= self.limits.records_max || self.bytes >= self.limits.bytes_max;
         if at.main != self.last && full {
             self.through.get_or_insert(at.main - 1);
         }
         self.last = at.main;
-        self.looked_at += 1;
+        self.examined += 1;
         self.through.is_none()
     }
 

@@ -252,7 +252,7 @@ impl Live {
         work: impl Fn(Edit<'_>) -> Result<T, StoreFault> + Send + Sync + 'static,
     ) -> Result<T, StoreFault> {
         // Otherwise jobs would pile up on a full disk.
-        self.queue.trouble().map_or(Ok(()), Err)?;
+        self.queue.fault().map_or(Ok(()), Err)?;
         let result = Arc::new(Mutex::new(None));
         let shared = result.clone();
         let job = Job(Arc::new(move |edit| shared.lock().insert(work(edit)).is_ok()));

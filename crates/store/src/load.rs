@@ -22,7 +22,6 @@ use crate::{
     block::Block,
     codec::{self, Damage, Key},
     compression::Dictionaries,
-    copies::Copies,
     damage::Findings,
     engine::{Batch, Engine, EngineError, Schema},
     error::StoreFault,
@@ -30,6 +29,7 @@ use crate::{
     meta::{BlockTally, Meta, MetadataTally, SavedIndex, Tally},
     options::Tuning,
     record::RecordView,
+    repair_records::Copies,
     saved_index::{self, Staleness, replay_ns},
     walk::{self, Span, after, intact},
 };

@@ -75,7 +75,7 @@ impl RangePieces {
             Err(Missing::Gone(_)) if self.live.core.read().state.compacted() > self.plan.revision() => {
                 Err(Error::Compacted.into())
             }
-            Err(missing) => Err(self.live.witness(missing.into()).into()),
+            Err(missing) => Err(self.live.record_damage(missing.into()).into()),
         }
     }
 }

@@ -298,7 +298,8 @@ mod tests {
         #[test]
         fn every_earlier_value_that_is_read_was_planned(commands in prop::collection::vec(updates(), 1..6)) {
             let (mut state, mut noted) = filled();
-            let (before, planned) = (state.revision(), planned(&state, commands.iter()));
+            let before = state.revision();
+            let planned = planned(&state, commands.iter());
             for command in &commands {
                 apply(&mut state, &mut noted, command);
             }

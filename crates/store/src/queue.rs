@@ -257,7 +257,7 @@ impl Queue {
     }
 
     /// Why the writer is making no progress, if that is the case.
-    pub(crate) fn trouble(&self) -> Option<StoreFault> {
+    pub(crate) fn fault(&self) -> Option<StoreFault> {
         let progress = self.progress.lock();
         progress.failed.clone().or_else(|| progress.no_space.clone())
     }

@@ -48,7 +48,7 @@ impl Removal<'_> {
     pub(crate) fn run(mut self, mut dropped: &[Revision]) -> Result<(), StoreFault> {
         let mut previous = None;
         while !dropped.is_empty() {
-            let (block, draft, count) = match intact(self.thin(dropped))? {
+            let (block, draft, count) = match intact(self.remove_from_block(dropped))? {
                 Ok(thinned) => thinned,
                 Err(why) => {
                     dropped = self.leave(dropped, &why)?;
@@ -80,7 +80,7 @@ impl Removal<'_> {
 
     /// Returns the block that contains `dropped[0]`, a draft of it without the dropped records, and the number of records
     /// removed.
-    fn thin(&mut self, dropped: &[Revision]) -> Result<(Block, Draft, usize), StoreFault> {
+    fn remove_from_block(&mut self, dropped: &[Revision]) -> Result<(Block, Draft, usize), StoreFault> {
         let missing = Damage("a record to be removed is missing");
         let block = Block::find(self.engine, dropped[0])?.ok_or(missing)?;
         let mut draft = block.to_draft(self.builder.layout())?;

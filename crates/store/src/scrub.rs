@@ -109,7 +109,7 @@ impl Store {
     /// [`Store::distrust`] for what to do. Never blocks on the disk.
     pub fn damage(&self) -> Option<String> {
         let live = self.live();
-        match live.queue.trouble() {
+        match live.queue.fault() {
             Some(StoreFault::Damaged(what)) => Some(what),
             _ => live.findings.lock().first().cloned(),
         }
@@ -162,7 +162,7 @@ impl Live {
     }
 
     /// Returns a reader's fault unchanged. If the fault is damage, records it for [`Store::damage`].
-    pub(crate) fn witness(&self, fault: StoreFault) -> StoreFault {
+    pub(crate) fn record_damage(&self, fault: StoreFault) -> StoreFault {
         if let StoreFault::Damaged(what) = &fault {
             self.findings.lock().suspect(what);
         }

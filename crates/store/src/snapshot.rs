@@ -192,7 +192,7 @@ impl SnapshotView {
         let blocks = refusal.map(Err).into_iter().chain(blocks);
         let records = blocks.flat_map(|pair| match records_of(pair, &self.pin.live().dictionaries) {
             Ok(records) => records.into_iter().map(Ok).collect(),
-            Err(fault) => vec![Err(self.pin.live().witness(fault))],
+            Err(fault) => vec![Err(self.pin.live().record_damage(fault))],
         });
         records.filter(move |record| !matches!(record, Ok((at, _)) if at.main > newest))
     }
@@ -202,7 +202,7 @@ impl SnapshotView {
     pub fn authors(&self) -> impl Iterator<Item = Result<Vec<Authorship>, StoreFault>> {
         let live = self.pin.live();
         let groups = authors::groups(&*live.engine, self.header.compacted..=self.header.revision);
-        groups.map(|group| group.map_err(|fault| live.witness(fault)))
+        groups.map(|group| group.map_err(|fault| live.record_damage(fault)))
     }
 
     /// The chunks of the plain snapshot, of about `max_bytes` each. A chunk is larger only if a single metadata entry or block of
@@ -451,7 +451,7 @@ impl Iterator for Chunks<'_> {
         }
         let chunk = self
             .next_chunk()
-            .map_err(|fault| self.view.pin.live().witness(fault));
+            .map_err(|fault| self.view.pin.live().record_damage(fault));
         self.ended |= chunk.is_err();
         Some(chunk)
     }

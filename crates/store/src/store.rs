@@ -183,10 +183,10 @@ impl Store {
         self.live().core.read().state.compacted()
     }
 
-    /// Calls `look` with the state, which contains leases and all other metadata. Never blocks on the disk.
-    /// Nothing is applied while `look` runs, so it must be short.
-    pub fn with_state<T>(&self, look: impl FnOnce(&State) -> T) -> T {
-        look(&self.live().core.read().state)
+    /// Calls `read` with the state, which contains leases and all other metadata. Never blocks on the disk.
+    /// Nothing is applied while `read` runs, so it must be short.
+    pub fn with_state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+        read(&self.live().core.read().state)
     }
 
     /// Number of keys. Never blocks on the disk.
@@ -220,7 +220,7 @@ impl Store {
     /// Why the store cannot write to the engine, if that is the case: a full disk, after which it continues
     /// automatically, or a failure, after which the store must be reopened. Never blocks on the disk.
     pub fn trouble(&self) -> Option<StoreFault> {
-        self.live().queue.trouble()
+        self.live().queue.fault()
     }
 
     /// Applies committed entries, which must directly follow the last applied one (the very first entry has
@@ -279,9 +279,9 @@ impl Store {
             || self.with_state(|state| commands.any(|command| may_take_long(state, command)))
     }
 
-    /// Calls `look` with the users and roles while the state is locked. Never blocks on the disk.
-    pub fn auth<T>(&self, look: impl FnOnce(&Auth) -> T) -> T {
-        look(self.live().core.read().state.auth())
+    /// Calls `read` with the users and roles while the state is locked. Never blocks on the disk.
+    pub fn auth<T>(&self, read: impl FnOnce(&Auth) -> T) -> T {
+        read(self.live().core.read().state.auth())
     }
 
     /// Checks in the current state whether the caller has permission for a request. Never blocks on the disk.
@@ -335,7 +335,7 @@ impl Store {
                 }
                 // A compaction removed a value after the read was planned: plan it again.
                 Err(Missing::Gone(_)) if live.core.read().state.compacted() > compacted => {}
-                Err(missing) => return Err(ReadError::from(live.witness(missing.into())).into()),
+                Err(missing) => return Err(ReadError::from(live.record_damage(missing.into())).into()),
             }
         }
     }
@@ -515,7 +515,7 @@ fn read_planned_txn(
     txn: &Txn,
     revisions: Vec<Revision>,
 ) -> Result<Outcome, ReadError> {
-    let fetched = fetch(live, revisions).map_err(|fault| live.witness(fault))?;
+    let fetched = fetch(live, revisions).map_err(|fault| live.record_damage(fault))?;
     let core = live.core.read();
     core.state.authorize(caller, Request::Txn(txn))?;
     let values = CurrentValues {
@@ -526,5 +526,5 @@ fn read_planned_txn(
     Ok(core
         .state
         .read_txn(&values, txn)
-        .map_err(|missing| live.witness(missing.into()))?)
+        .map_err(|missing| live.record_damage(missing.into()))?)
 }

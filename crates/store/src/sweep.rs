@@ -49,11 +49,11 @@ pub(crate) struct Sweep {
     target: Option<i64>,
     cursor: Option<Bytes>,
     /// Whether the current pass has examined all keys.
-    looked_through: bool,
+    has_scanned_all: bool,
     /// Records removed from the state's index, but not yet from the engine.
     backlog: VecDeque<Revision>,
     /// Whether the round is still filling `backlog`, which is sorted afterwards.
-    is_looking: bool,
+    is_scanning: bool,
 }
 
 impl Sweep {
@@ -62,9 +62,9 @@ impl Sweep {
             done,
             target: None,
             cursor: None,
-            looked_through: false,
+            has_scanned_all: false,
             backlog: VecDeque::new(),
-            is_looking: true,
+            is_scanning: true,
         }
     }
 
@@ -73,8 +73,8 @@ impl Sweep {
         self.target.is_some() || self.done < state.compacted()
     }
 
-    pub(crate) fn is_looking(&self) -> bool {
-        self.is_looking
+    pub(crate) fn is_scanning(&self) -> bool {
+        self.is_scanning
     }
 
     pub(crate) fn has_backlog(&self) -> bool {
@@ -82,24 +82,24 @@ impl Sweep {
     }
 
     /// Examines the next keys.
-    pub(crate) fn look(&mut self, state: &mut State) {
+    pub(crate) fn scan(&mut self, state: &mut State) {
         // A compaction during a pass affects only the keys examined after it, and gets its own pass
         // later. The current pass is not restarted: with many keys it would never end before the next
         // compaction.
         self.target.get_or_insert(state.compacted());
         let swept = state.sweep(self.cursor.take(), KEYS_PER_SLICE);
         self.backlog.extend(swept.dropped);
-        self.looked_through = swept.next.is_none();
+        self.has_scanned_all = swept.next.is_none();
         self.cursor = swept.next;
     }
 
     /// Begins the removal, if the round has collected enough; false otherwise.
-    pub(crate) fn end_looking(&mut self) -> bool {
-        self.is_looking = !self.looked_through && self.backlog.len() < RECORDS_PER_ROUND;
-        if !self.is_looking {
+    pub(crate) fn end_scan(&mut self) -> bool {
+        self.is_scanning = !self.has_scanned_all && self.backlog.len() < RECORDS_PER_ROUND;
+        if !self.is_scanning {
             self.backlog.make_contiguous().sort_unstable();
         }
-        !self.is_looking
+        !self.is_scanning
     }
 
     /// The next records to remove, sorted, and the compacted revision if they complete its pass.
@@ -122,8 +122,8 @@ impl Sweep {
             return (dropped, None);
         }
         self.backlog = VecDeque::new();
-        self.is_looking = true;
-        let through = self.target.take_if(|_| self.looked_through);
+        self.is_scanning = true;
+        let through = self.target.take_if(|_| self.has_scanned_all);
         self.done = through.unwrap_or(self.done);
         (dropped, through)
     }

@@ -30,7 +30,7 @@ impl Store {
         limit: usize,
     ) -> Result<Vec<Authorship>, StoreFault> {
         let live = self.live();
-        read(&live, revisions, limit).map_err(|fault| live.witness(fault))
+        read(&live, revisions, limit).map_err(|fault| live.record_damage(fault))
     }
 
     /// Finds a time, in milliseconds since 1970, by bisection. It assumes that no clock has gone back.

@@ -100,14 +100,14 @@ fn sweep_step(live: &Live, upkeep: &mut Upkeep) -> Result<SweepStep, StoreFault>
         return Ok(SweepStep::Removed);
     }
     let sweep = &mut upkeep.sweep;
-    if sweep.is_looking() {
+    if sweep.is_scanning() {
         let mut core = live.core.write();
         if live.is_pinned() {
             return Ok(SweepStep::Pinned);
         }
-        sweep.look(&mut core.state);
+        sweep.scan(&mut core.state);
         drop(core);
-        if !sweep.end_looking() {
+        if !sweep.end_scan() {
             return Ok(SweepStep::Removed);
         }
     }

@@ -42,27 +42,31 @@ pub(crate) fn overlap(spans: &[Span], other: &Span) -> bool {
 
 /// The revision range and size of a block, which are known even if the block is unreadable.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct BlockExtent {
     /// From the block's key to the next block's key.
     pub(crate) span: Span,
     pub(crate) stored_bytes: u64,
 }
 
-impl Place {
+impl BlockExtent {
     pub(crate) fn key(&self) -> Bytes {
         Key::Block(self.span.start).to_bytes()
     }
 }
 
 /// The blocks that overlap ascending spans. The last block of the store ends at `end`. Looks at the keys of all blocks.
-pub(crate) fn places(engine: &dyn Engine, spans: &[Span], end: Revision) -> Result<Vec<Place>, EngineError> {
+pub(crate) fn block_extents(
+    engine: &dyn Engine,
+    spans: &[Span],
+    end: Revision,
+) -> Result<Vec<BlockExtent>, EngineError> {
     let mut found = Vec::new();
     let mut close = |open: Option<(Revision, u64)>, end| {
-        let place = open.map(|(start, stored_bytes)| Place {
+        let extent = open.map(|(start, stored_bytes)| BlockExtent {
             span: start..end,
             stored_bytes,
         });
-        found.extend(place.filter(|place| overlap(spans, &place.span)));
+        found.extend(extent.filter(|extent| overlap(spans, &extent.span)));
     };
     let mut open = None;
     let from = Key::FIRST_BLOCK.to_bytes();

@@ -396,7 +396,7 @@ mod tests {
         while queue.wait_written(2).is_err() {
             thread::yield_now();
         }
-        assert!(queue.trouble().is_none());
+        assert!(queue.fault().is_none());
         assert!(
             queue.find(Revision { main: 2, sub: 0 }).is_none(),
             "in the engine now"
@@ -419,7 +419,7 @@ mod tests {
         assert!(matches!(queue.wait_written(1), Err(StoreFault::Engine(_))));
         assert!(matches!(queue.admit(), Err(StoreFault::Engine(_))));
         thread.join().expect("ends");
-        let reason = queue.trouble().expect("failed").to_string();
+        let reason = queue.fault().expect("failed").to_string();
         assert!(reason.contains("broken"), "the first reason is kept: {reason}");
     }
 

@@ -93,7 +93,8 @@ proptest! {
         let part = |wanted| records.iter().zip(&is_dropped).filter(move |(_, is)| **is == wanted).map(|(record, _)| record);
         let dropped: Vec<_> = part(true).map(|(at, _)| *at).collect();
         let mut builder = builder(was_current || is_upgraded);
-        let (mut rest, mut left) = (&dropped[..], Vec::new());
+        let mut rest = &dropped[..];
+        let mut left = Vec::new();
         for block in written {
             let mut draft = block.to_draft(builder.layout()).unwrap();
             rest = &rest[draft.remove(rest, &mut builder.compressor).unwrap()..];

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use zstd::zstd_safe::{DCtx, DDict};
 
-use super::{INPUT_BYTES_MAX, copies};
+use super::{INPUT_BYTES_MAX, replicas};
 use crate::{
     codec::Damage,
     engine::{Batch, Engine},
@@ -96,7 +96,7 @@ impl Slot {
     }
 
     fn read(engine: &dyn Engine, number: u32) -> Result<Slot, StoreFault> {
-        Ok(match copies::read(engine, number)? {
+        Ok(match replicas::read(engine, number)? {
             Some(dictionary) if dictionary == PLACEHOLDER => Slot::Free,
             Some(dictionary) => Slot::of(dictionary).unwrap_or(Slot::Lost),
             None => Slot::Lost,
@@ -129,14 +129,14 @@ impl Known {
 impl Dictionaries {
     /// Reads an engine's dictionaries without writing. A lost dictionary makes only its own frames unreadable.
     pub(crate) fn load(engine: &dyn Engine) -> Result<Dictionaries, StoreFault> {
-        let slots = (0..copies::count(engine)?).map(|number| Slot::read(engine, number));
+        let slots = (0..replicas::count(engine)?).map(|number| Slot::read(engine, number));
         let mut dictionaries = Dictionaries::default();
         dictionaries.known.get_mut().slots = slots.collect::<Result<_, _>>()?;
         Ok(dictionaries)
     }
 
     /// Rewrites damaged or missing replicas, except those of a dictionary that is still lost. Must run on the writer's thread.
-    pub(crate) fn heal(&self, engine: &dyn Engine, batch: &mut Batch) -> Result<(), StoreFault> {
+    pub(crate) fn repair(&self, engine: &dyn Engine, batch: &mut Batch) -> Result<(), StoreFault> {
         // The read error may have been transient.
         for number in self.numbers_where(|slot| matches!(slot, Slot::Lost)) {
             let slot = Slot::read(engine, number)?;
@@ -145,7 +145,7 @@ impl Dictionaries {
         let stored: Vec<_> = self.known.read().slots.iter().map(Slot::stored).collect();
         for (dictionary, number) in stored.into_iter().zip(0..) {
             if let Some(dictionary) = dictionary {
-                copies::put(engine, number, &dictionary, batch)?;
+                replicas::put(engine, number, &dictionary, batch)?;
             }
         }
         Ok(())
@@ -211,7 +211,7 @@ impl Dictionaries {
             number += 1;
         }
         let mut batch = Batch::default();
-        copies::put(engine, number, dictionary, &mut batch)?;
+        replicas::put(engine, number, dictionary, &mut batch)?;
         engine.batch(&batch)?;
         let slots = &mut self.known.write().slots;
         match slots.get_mut(number as usize) {
@@ -230,10 +230,10 @@ impl Dictionaries {
     ) -> Result<(), StoreFault> {
         let end = (&self.numbers() - numbers).last().map_or(0, |last| last + 1);
         for &number in numbers.range(..end) {
-            copies::put(engine, number, PLACEHOLDER, &mut batch)?;
+            replicas::put(engine, number, PLACEHOLDER, &mut batch)?;
         }
-        for number in end..copies::count(engine)? {
-            copies::delete(engine, number, &mut batch)?;
+        for number in end..replicas::count(engine)? {
+            replicas::delete(engine, number, &mut batch)?;
         }
         engine.batch(&batch)?;
         let mut known = self.known.write();

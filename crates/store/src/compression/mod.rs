@@ -9,8 +9,8 @@
 //! Every node compresses on its own. Hashes, backups and the quota deal with the plain records; only snapshots carry compressed ones.
 
 mod compressor;
-mod copies;
 mod dictionaries;
+mod replicas;
 mod training;
 
 pub(crate) use compressor::Compressor;

@@ -18,7 +18,7 @@ const INPUT_BYTES_MAX: usize = 16 << 10;
 /// One in so many inputs is kept from the training, to judge its result.
 const TRIAL_ONE_IN: usize = 8;
 /// The longest wait after attempts without success, in samples.
-const PATIENCE_MAX: u64 = 256;
+const BACKOFF_MAX: u64 = 256;
 
 pub(super) struct Training {
     sample_bytes: usize,
@@ -27,7 +27,7 @@ pub(super) struct Training {
     /// Bytes to let pass before the next sample is taken.
     wait_bytes: u64,
     /// The wait after the last attempt, in samples.
-    patience: u64,
+    backoff: u64,
     sample: Sample,
 }
 
@@ -51,18 +51,16 @@ impl Training {
             sample_bytes,
             dictionaries,
             wait_bytes: 0,
-            patience: 0,
+            backoff: 0,
             sample: Sample::default(),
         };
         training.wait(0);
         training
     }
 
-    fn wait(&mut self, patience: u64) {
-        self.patience = patience
-            .min(PATIENCE_MAX)
-            .max(u64::from(self.dictionaries).pow(2));
-        self.wait_bytes = self.patience.saturating_mul(self.sample_bytes as u64);
+    fn wait(&mut self, backoff: u64) {
+        self.backoff = backoff.min(BACKOFF_MAX).max(u64::from(self.dictionaries).pow(2));
+        self.wait_bytes = self.backoff.saturating_mul(self.sample_bytes as u64);
     }
 
     /// Drops the sample, and forgets the failed attempts.
@@ -88,7 +86,7 @@ impl Training {
         if !self.is_ready() {
             return None;
         }
-        self.wait(self.patience.saturating_mul(4).max(1));
+        self.wait(self.backoff.saturating_mul(4).max(1));
         std::mem::take(&mut self.sample).train(context, newest)
     }
 }

@@ -87,7 +87,7 @@ pub fn erase_step(store: &Store, now: Duration, delay: Duration) -> Result<Erase
             edit.builder
                 .compressor
                 .dictionaries()
-                .heal(edit.engine, edit.batch)
+                .repair(edit.engine, edit.batch)
         })?;
     }
     erasure.has_copies = true;

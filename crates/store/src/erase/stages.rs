@@ -49,7 +49,7 @@ impl Worker<'_> {
         match self.advance(current) {
             Ok(Some(stage)) => current.stage = stage,
             Ok(None) => return Ok(EraseStep::Waiting),
-            Err(fault) => current.fail(self.live.witness(fault)),
+            Err(fault) => current.fail(self.live.record_damage(fault)),
         }
         if let Some(ended) = pass.take_if(|pass| pass.stage == Stage::End) {
             self.end(ended)?;

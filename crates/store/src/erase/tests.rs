@@ -444,7 +444,7 @@ fn either_copy_of_a_dictionary_restores_the_other() {
             edit.builder
                 .compressor
                 .dictionaries()
-                .heal(edit.engine, edit.batch)
+                .repair(edit.engine, edit.batch)
         });
         healed.unwrap();
         assert_eq!(pairs(&damaged), pairs(&store));
@@ -464,7 +464,7 @@ fn a_lost_dictionary_costs_only_its_frames_and_can_come_back() {
     assert!(block_at(&store, 70).unpack(&dictionaries).is_err());
     flip_both();
     dictionaries
-        .heal(&*store.live().engine, &mut Batch::default())
+        .repair(&*store.live().engine, &mut Batch::default())
         .unwrap();
     assert!(block_at(&store, 70).unpack(&dictionaries).is_ok());
 }

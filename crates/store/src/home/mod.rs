@@ -13,8 +13,8 @@
 //! `CURRENT` is replaced by an atomic rename, synced before and after, so a crash leaves either the old text
 //! or the new one. All other generations are abandoned, and removed once the next open has verified the live one.
 
+mod disk_usage;
 mod recovery;
-mod survey;
 
 use std::{
     fs::{self, File, TryLockError},

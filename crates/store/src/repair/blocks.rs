@@ -13,14 +13,14 @@ use super::Progress;
 use crate::{
     StoreFault,
     codec::Key,
-    copies::{Copies, unpack},
     job::Edit,
     leftover,
     live::Live,
     record::{self, RecordView},
     removal::put_block,
+    repair_records::{Copies, unpack},
     upkeep::{finish_backlog, save_whole},
-    walk::{self, Place, Span, after, intact, only, overlap},
+    walk::{self, BlockExtent, Span, after, intact, only, overlap},
 };
 
 /// Limits on the blocks repaired in one step. All their records are held in memory, and sweeps wait for the step.
@@ -46,15 +46,15 @@ pub(super) fn repair(
     if !finish_backlog(live, &mut upkeep)? {
         return Ok(());
     }
-    let (mut places, covered) = locate(live)?;
-    places.retain(|place| place.span.end > from);
-    let later = places.split_off(fitting(&places));
-    progress.next = later.first().map(|place| place.span.start);
-    let writes = writes_in(live, &places);
-    for place in &places {
+    let (mut extents, covered) = locate(live)?;
+    extents.retain(|extent| extent.span.end > from);
+    let later = extents.split_off(fitting(&extents));
+    progress.next = later.first().map(|extent| extent.span.start);
+    let writes = writes_in(live, &extents);
+    for extent in &extents {
         let [start, end] =
-            [place.span.start, place.span.end].map(|at| writes.partition_point(|write| write.at() < at));
-        repair_block(live, place, &writes[start..end], copies, progress)?;
+            [extent.span.start, extent.span.end].map(|at| writes.partition_point(|write| write.at() < at));
+        repair_block(live, extent, &writes[start..end], copies, progress)?;
     }
     // A restart reads all blocks that are newer than the saved index, and could not load the store if one were still damaged.
     let is_uncovered = writes.last().is_some_and(|write| write.at().main > covered);
@@ -65,44 +65,44 @@ pub(super) fn repair(
 }
 
 /// Returns the damaged blocks, and the revision through which the index is saved. Also merges the findings into one per block.
-fn locate(live: &Live) -> Result<(Vec<Place>, i64), StoreFault> {
+fn locate(live: &Live) -> Result<(Vec<BlockExtent>, i64), StoreFault> {
     let findings = live.findings.clone();
     // Runs on the writer's thread, because only that thread knows where the last block ends.
     live.edit(move |edit| {
         let mut revisions = leftover::all(edit.engine)?;
         revisions.extend(findings.lock().blocks());
         let spans: Vec<Span> = revisions.into_iter().map(only).collect();
-        let places = walk::places(edit.engine, &spans, after(edit.meta.revision))?;
+        let extents = walk::block_extents(edit.engine, &spans, after(edit.meta.revision))?;
         let mut findings = findings.lock();
         let Some(why) = findings.first().cloned() else {
             return Ok((Vec::new(), 0));
         };
-        for place in &places {
-            findings.note(place.key(), &why);
-            findings.forget_blocks(&(only(place.span.start).end..place.span.end));
+        for extent in &extents {
+            findings.note(extent.key(), &why);
+            findings.forget_blocks(&(only(extent.span.start).end..extent.span.end));
         }
         // Findings below the first located block refer to blocks that have since been removed.
-        let gone = Revision::default()..places.first().map_or(walk::END, |place| place.span.start);
+        let gone = Revision::default()..extents.first().map_or(walk::END, |extent| extent.span.start);
         findings.forget_blocks(&gone);
         leftover::unmark(edit.engine, &gone, edit.batch)?;
-        Ok((places, edit.meta.saved.map_or(0, |saved| saved.through)))
+        Ok((extents, edit.meta.saved.map_or(0, |saved| saved.through)))
     })
 }
 
 /// The number of leading blocks that fit within the limits of one step.
-fn fitting(places: &[Place]) -> usize {
+fn fitting(extents: &[BlockExtent]) -> usize {
     let mut bytes = 0;
-    let fits = |place: &&Place| {
+    let fits = |extent: &&BlockExtent| {
         let has_room = bytes < STORED_BYTES_MAX;
-        bytes += place.stored_bytes;
+        bytes += extent.stored_bytes;
         has_room
     };
-    places.iter().take(BLOCKS_MAX).take_while(fits).count()
+    extents.iter().take(BLOCKS_MAX).take_while(fits).count()
 }
 
 /// The writes that these blocks must contain according to the key index, sorted by revision.
-fn writes_in(live: &Live, places: &[Place]) -> Vec<Unswept> {
-    let spans: Vec<Span> = places.iter().map(|place| place.span.clone()).collect();
+fn writes_in(live: &Live, extents: &[BlockExtent]) -> Vec<Unswept> {
+    let spans: Vec<Span> = extents.iter().map(|extent| extent.span.clone()).collect();
     let wanted = |at| overlap(&spans, &only(at));
     let mut writes = Vec::new();
     let mut next = Some(Bytes::new());
@@ -116,16 +116,16 @@ fn writes_in(live: &Live, places: &[Place]) -> Vec<Unswept> {
 /// Rewrites one block if a matching record is available for each of `writes`. Otherwise adds the missing range to `progress`.
 fn repair_block(
     live: &Live,
-    place: &Place,
+    extent: &BlockExtent,
     writes: &[Unswept],
     copies: &Copies,
     progress: &mut Progress,
 ) -> Result<(), StoreFault> {
     // The read error may have been transient, so try the stored block first.
-    let own = intact(own_records(live, place))?.unwrap_or_default();
-    let reads_well = !own.is_empty() && own.keys().copied().eq(writes.iter().map(Unswept::at));
-    if reads_well && leftover::within(&*live.engine, &place.span)?.is_empty() {
-        live.findings.lock().forget_blocks(&place.span);
+    let own = intact(own_records(live, extent))?.unwrap_or_default();
+    let is_intact = !own.is_empty() && own.keys().copied().eq(writes.iter().map(Unswept::at));
+    if is_intact && leftover::within(&*live.engine, &extent.span)?.is_empty() {
+        live.findings.lock().forget_blocks(&extent.span);
         return Ok(());
     }
     let mut records = Vec::new();
@@ -151,16 +151,16 @@ fn repair_block(
             .extend(keys.take(NAMED_KEYS_MAX - progress.keys.len()));
         return Ok(());
     }
-    let old = place.clone();
+    let old = extent.clone();
     if live.edit(move |edit| replace(edit, &old, &records))? {
-        live.findings.lock().forget_blocks(&place.span);
+        live.findings.lock().forget_blocks(&extent.span);
         progress.repaired += 1;
     }
     Ok(())
 }
 
-fn own_records(live: &Live, place: &Place) -> Result<BTreeMap<Revision, Bytes>, StoreFault> {
-    let block = unpack(&*live.engine, &live.dictionaries, place.span.start)?;
+fn own_records(live: &Live, extent: &BlockExtent) -> Result<BTreeMap<Revision, Bytes>, StoreFault> {
+    let block = unpack(&*live.engine, &live.dictionaries, extent.span.start)?;
     let records = block.iter().flat_map(|block| block.records());
     let owned = records.map(|entry| entry.map(|(at, encoded)| (at, Bytes::copy_from_slice(encoded))));
     Ok(owned.collect::<Result<_, _>>()?)
@@ -181,7 +181,7 @@ fn from_memory(live: &Live, write: &Unswept) -> Option<Bytes> {
 }
 
 /// Replaces the block `old` with `records` in one batch. Returns false if another job has changed the block since it was located.
-fn replace(edit: Edit<'_>, old: &Place, records: &[(Revision, Bytes)]) -> Result<bool, StoreFault> {
+fn replace(edit: Edit<'_>, old: &BlockExtent, records: &[(Revision, Bytes)]) -> Result<bool, StoreFault> {
     let key = old.key();
     let end = Key::Block(old.span.end).to_bytes();
     let mut found = Vec::new();

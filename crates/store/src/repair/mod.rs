@@ -41,7 +41,7 @@ use crate::{
     prefetch::{check_readable, planned_up_to},
 };
 pub use crate::{
-    copies::{Copies, Page},
+    repair_records::{Copies, Page},
     scrub::{search, wants_search},
     upkeep::save_index_if_cheap,
     walk::Span,

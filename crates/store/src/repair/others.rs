@@ -47,7 +47,7 @@ fn rewrite(store: &Store, live: &Live, key: Bytes) -> Result<(), StoreFault> {
         Ok(Key::Meta) => live.edit(|_| Ok(())),
         Ok(Key::Dictionary(_) | Key::DictionaryPiece { .. }) => {
             let dictionaries = live.dictionaries.clone();
-            live.edit(move |edit| dictionaries.heal(edit.engine, edit.batch))
+            live.edit(move |edit| dictionaries.repair(edit.engine, edit.batch))
         }
         Ok(Key::IndexPart { .. } | Key::Dropped(_)) if store.format_is_current() => {
             save_whole(live, &mut live.upkeep.lock())

@@ -14,10 +14,10 @@ use std::{
 
 use crate::{
     OpenError, Options, Store, StoreFault,
-    copies::Copies,
     engine::{Engine, EngineError},
     home::Home,
     load::{self, Reading},
+    repair_records::Copies,
     scrub::search,
     store::open_live,
     walk::Span,
@@ -116,12 +116,12 @@ pub fn load(store: &Store, dir: &Path, copies: &Copies) -> Result<Loading, OpenE
 /// Reads from the engine inside its verification callback, and then fails the verification, so that the engine deletes nothing.
 pub(super) fn inspect<T>(
     store: &Store,
-    look: impl Fn(&dyn Engine) -> Result<T, StoreFault>,
+    read: impl Fn(&dyn Engine) -> Result<T, StoreFault>,
 ) -> Result<T, StoreFault> {
     let seen = RefCell::new(None);
     let Err(error) = store.inner.home.open_live::<std::convert::Infallible>(&|engine| {
         if load::load_meta(engine, 0).is_ok_and(|meta| meta.cluster_id == store.inner.options.cluster_id) {
-            seen.replace(Some(look(engine)));
+            seen.replace(Some(read(engine)));
         }
         Err(EngineError::Stopped(
             "the store may belong to another cluster".into(),

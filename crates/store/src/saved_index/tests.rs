@@ -117,7 +117,8 @@ fn take(step: &Step, store: &Store) {
             (from..KEYS).step_by(every).map(|number| put(number, lease)),
         ),
         Step::Delete { from, keys } => {
-            let (key, range_end) = (key(from), key(from + keys));
+            let range_end = key(from + keys);
+            let key = key(from);
             apply(
                 store,
                 [Command::DeleteRange(DeleteRange {
@@ -211,7 +212,8 @@ fn blocks_that_a_sweep_has_thinned_are_merged() {
     }
     let blocks = || keys_of(&dir, |key| matches!(key, Key::Block(_))).len();
     assert_eq!(blocks(), 200);
-    let (key, range_end) = (key(0), key(KEYS + 1));
+    let range_end = key(KEYS + 1);
+    let key = key(0);
     let all = Range {
         key,
         range_end,

@@ -310,7 +310,8 @@ mod tests {
             growing in prop::collection::vec((key(), prop::option::weighted(0.9, location()), bound(), bound()), 0..100),
             shrinking in prop::collection::vec((key(), prop::option::weighted(0.1, location()), bound(), bound()), 0..150),
         ) {
-            let (mut locations, mut model) = (Locations::default(), BTreeMap::new());
+            let mut locations = Locations::default();
+            let mut model = BTreeMap::new();
             for (key, location, from, to) in growing.into_iter().chain(shrinking) {
                 match location {
                     Some(location) => {

@@ -174,7 +174,7 @@ impl Engine for ValueLog {
     }
 
     fn upkeep(&self) -> Result<Option<Duration>, EngineError> {
-        if !self.with_fallback(|| self.tidy())? {
+        if !self.with_fallback(|| self.upkeep_slice())? {
             return Ok(self.writer.lock().commit_due_in());
         }
         let size = self.files.size();
@@ -186,7 +186,7 @@ impl Engine for ValueLog {
         self.begin_defragmenting()?;
         // Unlocked after each slice, so that writes can continue.
         while self.is_defragmenting() {
-            self.with_fallback(|| self.tidy())?;
+            self.with_fallback(|| self.upkeep_slice())?;
         }
         // A damaged value file could not be cleaned, and still contains garbage.
         self.files.damage().next().map_or(Ok(()), Err)
@@ -248,7 +248,7 @@ impl ValueLog {
     }
 
     /// Does a slice of background work; false if there is nothing to do.
-    fn tidy(&self) -> Result<bool, EngineError> {
+    fn upkeep_slice(&self) -> Result<bool, EngineError> {
         let writer = &mut *self.lock_writer()?;
         if writer.commit_due_in().is_some_and(|due| due.is_zero()) {
             self.commit(writer)?;

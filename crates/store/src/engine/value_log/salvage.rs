@@ -24,7 +24,7 @@ use crate::engine::{Batch, Engine, EngineError, KeyRange, MemEngine, Scan, Size,
 
 const MANIFEST: &str = "MANIFEST";
 /// Damage can make sled hang. Reading times out after this long, plus one second per MiB.
-const SLED_PATIENCE: Duration = Duration::from_secs(30);
+const SLED_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes lost from a copied file for each unreadable sector.
 const PAGE_BYTES: usize = 4096;
 
@@ -94,7 +94,7 @@ impl ReadOnlyLog {
             read_sled_within(
                 scratch,
                 *copy == IndexCopy::OnlySled,
-                SLED_PATIENCE + Duration::from_secs(bytes >> 20),
+                SLED_TIMEOUT + Duration::from_secs(bytes >> 20),
             )
             .map(|(image, is_complete)| (image, is_complete && is_live))
         };
@@ -181,11 +181,11 @@ impl Engine for ReadOnlyLog {
     }
 }
 
-fn read_sled_within(dir: &Path, has_values: bool, patience: Duration) -> Result<(Image, bool), EngineError> {
+fn read_sled_within(dir: &Path, has_values: bool, timeout: Duration) -> Result<(Image, bool), EngineError> {
     let (sender, receiver) = mpsc::channel();
     let dir = dir.to_owned();
     thread::Builder::new().spawn(move || drop(sender.send(read_sled(&dir, has_values))))?;
-    let answer = receiver.recv_timeout(patience);
+    let answer = receiver.recv_timeout(timeout);
     answer.map_err(|_| EngineError::Corrupt("sled does not finish reading it".into()))?
 }
 

@@ -44,11 +44,11 @@ impl Page {
     ) -> Result<Page, StoreFault> {
         let mut payload = Vec::new();
         let mut read_bytes = 0;
-        let mut places = walk::places(engine, spans, END)?.into_iter();
+        let mut extents = walk::block_extents(engine, spans, END)?.into_iter();
         while read_bytes < PAGE_BYTES
-            && let Some(place) = places.next()
+            && let Some(extent) = extents.next()
         {
-            let Ok(Some(block)) = intact(unpack(engine, dictionaries, place.span.start))? else {
+            let Ok(Some(block)) = intact(unpack(engine, dictionaries, extent.span.start))? else {
                 continue;
             };
             read_bytes += block.bytes();
@@ -61,7 +61,7 @@ impl Page {
         }
         Ok(Page {
             bytes: codec::seal(SEAL, &payload),
-            next: places.next().map(|place| place.span.start),
+            next: extents.next().map(|extent| extent.span.start),
         })
     }
 }
