@@ -85,7 +85,7 @@ pub use writer::Driven;
 #[doc(hidden)]
 pub mod internals {
     pub use crate::newest::NotingNewest;
-    pub use crate::salvage::mend::{Loss, Rewrite};
+    pub use crate::salvage::repair::{Loss, Rewrite};
     pub use crate::salvage::{Salvaged, log_id, salvage, salvage_of};
     pub use crate::waiting::{Wait, wait_through};
     pub use crate::wal::open_with_watermark;

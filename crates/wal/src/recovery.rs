@@ -334,9 +334,10 @@ fn walk(
                 let behind = scanner
                     .behind(tail.end, replay.next_sequence())
                     .map_err(reading())?;
-                if let Some(witness) = behind.witness {
-                    let reason =
-                        format!("{reason}, but according to the record at byte {witness} it was durable");
+                if let Some(proof_offset) = behind.proof_offset {
+                    let reason = format!(
+                        "{reason}, but according to the record at byte {proof_offset} it was durable"
+                    );
                     return Err(damaged(tail.end, &reason));
                 }
                 tail.behind_end = behind.nonzero_end;

@@ -39,7 +39,7 @@ impl ScannedRecord<'_> {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Behind {
     /// Offset of an intact record which proves that the start of the search was durable.
-    pub(crate) witness: Option<u32>,
+    pub(crate) proof_offset: Option<u32>,
     /// Whether there is any whole record.
     pub(crate) has_records: bool,
     /// Whether there are only zeros up to [`zeros_end`].
@@ -110,13 +110,13 @@ impl<'a> Scanner<'a> {
     pub(crate) fn behind(&mut self, start: u32, sequence: u64) -> io::Result<Behind> {
         let first = self.bytes(start, zeros_end(start).min(self.size) - start)?;
         let mut behind = Behind {
-            witness: None,
+            proof_offset: None,
             has_records: false,
             begins_with_zeros: nonzero_end(first).is_none(),
             nonzero_end: start,
         };
         let mut block_start = start;
-        while block_start < self.size && behind.witness.is_none() {
+        while block_start < self.size && behind.proof_offset.is_none() {
             let count = WINDOW_BYTES.min(self.size - block_start);
             let block = self.bytes(block_start, count)?;
             if let Some(end) = nonzero_end(block) {
@@ -125,7 +125,7 @@ impl<'a> Scanner<'a> {
                     let Ok(found) = self.record(offset)? else { continue };
                     behind.has_records = true;
                     if found.durable > start {
-                        behind.witness = Some(offset);
+                        behind.proof_offset = Some(offset);
                         break;
                     }
                 }

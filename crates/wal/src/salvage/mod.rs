@@ -1,8 +1,8 @@
 //! Reads a damaged log without changing it: `inventory` finds the intact records, and `trace` infers what the lost ones may have
 //! been. From the result, `repair` writes a log that opens again.
 
-pub(crate) mod mend;
-mod survey;
+mod inventory;
+pub(crate) mod repair;
 mod trace;
 
 use std::io;
@@ -24,7 +24,7 @@ use crate::real::RealDisk;
 use crate::scan::ScannedRecord;
 use crate::types::{Entry, Location, Position};
 use crate::watermark::Watermark;
-use survey::{Survey, Tail};
+use inventory::{Inventory, Tail};
 
 /// What can be read of a log. The entries stay on disk.
 pub struct Salvaged {
@@ -46,7 +46,7 @@ pub struct Salvaged {
     pub damage: Vec<String>,
     /// The numbers of all segment files, in ascending order. Never empty.
     segments: Vec<u32>,
-    survey: Survey,
+    inventory: Inventory,
 }
 
 /// Reads the log in a directory. Opens nothing for writing.
@@ -95,31 +95,31 @@ impl Salvaged {
         let segments = numbers(&names);
         let last = *segments.last().ok_or(OpenError::Missing)?;
         let newest = noted(&names).map_or(last, |(noted, _)| noted.max(last));
-        let mut survey = Survey::new(log_id);
+        let mut inventory = Inventory::new(log_id);
         for &number in &segments {
-            survey.segment(disk, number, number == newest)?;
+            inventory.segment(disk, number, number == newest)?;
             if number < newest && segments.binary_search(&(number + 1)).is_err() {
-                survey.note(number + 1, 0, "the segment is missing");
-                survey.tail = Tail::Lost;
+                inventory.note(number + 1, 0, "the segment is missing");
+                inventory.tail = Tail::Lost;
             }
         }
         if let Some(watermark) = Watermark::read(disk, &names, log_id) {
-            survey.check_end(watermark);
+            inventory.check_end(watermark);
         }
-        Ok(Salvaged::of(survey, segments))
+        Ok(Salvaged::of(inventory, segments))
     }
 
-    fn of(mut survey: Survey, segments: Vec<u32>) -> Salvaged {
-        let gaps = survey.trace.gaps();
-        if survey.damage.is_empty() && !gaps.is_empty() {
-            survey.note(segments[0], 0, "segments before it are missing");
+    fn of(mut inventory: Inventory, segments: Vec<u32>) -> Salvaged {
+        let gaps = inventory.trace.gaps();
+        if inventory.damage.is_empty() && !gaps.is_empty() {
+            inventory.note(segments[0], 0, "segments before it are missing");
         }
-        let mut damage = std::mem::take(&mut survey.damage);
-        let trace = &survey.trace;
+        let mut damage = std::mem::take(&mut inventory.damage);
+        let trace = &inventory.trace;
         if trace.is_contradictory {
             damage.push("records contradict each other".to_string());
         }
-        let is_anchored = trace.lost == 0 && !trace.is_contradictory && survey.tail != Tail::Lost;
+        let is_anchored = trace.lost == 0 && !trace.is_contradictory && inventory.tail != Tail::Lost;
         let mut doubtful = trace.indexes();
         if is_anchored {
             doubtful.end = trace.doubtful_end;
@@ -131,10 +131,10 @@ impl Salvaged {
             last: trace.state.last,
             gaps,
             doubtful: Vec::from_iter((!doubtful.is_empty()).then_some(doubtful)),
-            is_end_certain: is_anchored && survey.tail == Tail::Clean,
+            is_end_certain: is_anchored && inventory.tail == Tail::Clean,
             damage,
             segments,
-            survey,
+            inventory,
         }
     }
 
@@ -145,16 +145,16 @@ impl Salvaged {
     }
 
     fn slots(&self, from_index: u64) -> impl Iterator<Item = (Position, Location)> + '_ {
-        let slots = &self.survey.trace.slots;
+        let slots = &self.inventory.trace.slots;
         let first = slots.partition_point(|(position, _)| position.index < from_index);
         slots.range(first..).copied()
     }
 
     fn entry(&self, position: Position, location: Location) -> io::Result<Entry> {
         let Location { segment, offset, .. } = location;
-        let seed = segment_seed(self.survey.log_id, segment);
+        let seed = segment_seed(self.inventory.log_id, segment);
         let size = encoded_bytes(ENTRY_PREFIX_BYTES + location.payload_bytes);
-        let mut bytes = self.survey.files[&segment].read_vec_at(size as usize, u64::from(offset))?;
+        let mut bytes = self.inventory.files[&segment].read_vec_at(size as usize, u64::from(offset))?;
         if !checksum_ok(seed, offset, &bytes) {
             correct_record(&mut bytes, seed, offset);
         }

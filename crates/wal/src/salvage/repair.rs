@@ -9,7 +9,7 @@ use std::io;
 use bytes::Bytes;
 
 use super::Salvaged;
-use super::survey::Tail;
+use super::inventory::Tail;
 use super::trace::{VoteDoubt, after};
 use crate::disk::{Disk, DiskFile};
 use crate::format::{
@@ -38,7 +38,7 @@ pub enum Loss {
     Continuity,
     /// The remaining entries exceed the maximum segment size, or segment numbers are exhausted.
     #[error("the entries that the store lacks do not fit into a new segment")]
-    Room,
+    SegmentLimit,
 }
 
 /// A rewrite of a log that loses nothing.
@@ -53,12 +53,12 @@ impl Salvaged {
     /// # Errors
     /// Any I/O error.
     pub fn correct(&self, disk: &dyn Disk) -> io::Result<usize> {
-        for correction in &self.survey.corrections {
+        for correction in &self.inventory.corrections {
             let file = disk.open(&file_name(correction.segment))?;
             file.write_all_at(&[correction.byte], correction.offset as u64)?;
             file.sync_data()?;
         }
-        Ok(self.survey.corrections.len())
+        Ok(self.inventory.corrections.len())
     }
 
     /// Plans a rewrite that purges the log up to `applied`. Uses `spare_vote` if the latest vote may be lost. Does no I/O.
@@ -68,7 +68,7 @@ impl Salvaged {
     pub fn plan(&self, applied: Option<Position>, spare_vote: Option<Bytes>) -> Result<Rewrite<'_>, Loss> {
         let purged = std::cmp::max_by_key(self.purged, applied, |position| after(*position));
         self.check_entries_after(purged)?;
-        let trace = &self.survey.trace;
+        let trace = &self.inventory.trace;
         let vote = if trace.vote_doubt == VoteDoubt::None {
             self.vote.clone()
         } else {
@@ -83,10 +83,10 @@ impl Salvaged {
             entry_bytes.next_multiple_of(PAGE_BYTES.into()) + u64::from(HEADER_BLOCK_BYTES + PAGE_BYTES);
         let newest = self.segments[self.segments.len() - 1];
         if bytes > MAX_SEGMENT_BYTES || newest >= SEGMENT_MAX {
-            return Err(Loss::Room);
+            return Err(Loss::SegmentLimit);
         }
         let header = SegmentHeader {
-            log_id: self.survey.log_id,
+            log_id: self.inventory.log_id,
             segment: newest + 1,
             segment_bytes: bytes as u32,
             previous_end: 0,
@@ -104,9 +104,9 @@ impl Salvaged {
     }
 
     fn check_entries_after(&self, purged: Option<Position>) -> Result<(), Loss> {
-        let trace = &self.survey.trace;
+        let trace = &self.inventory.trace;
         // Two lost records can be a purge that leads anywhere, and an entry there.
-        if trace.is_contradictory || self.survey.tail == Tail::Lost || trace.lost > 1 {
+        if trace.is_contradictory || self.inventory.tail == Tail::Lost || trace.lost > 1 {
             return Err(Loss::End);
         }
         let ends = self.gaps.iter().chain(&self.doubtful).map(|range| range.end);
@@ -118,9 +118,9 @@ impl Salvaged {
             return Ok(());
         };
         // An entry of the same term, at that index or the next, shows that the log contained the applied one.
-        let mut witnesses = self.slots(purged.index.max(trace.doubtful_end));
-        match witnesses.next() {
-            Some((witness, _)) if witness.term != purged.term => Err(Loss::Continuity),
+        let mut entries = self.slots(purged.index.max(trace.doubtful_end));
+        match entries.next() {
+            Some((position, _)) if position.term != purged.term => Err(Loss::Continuity),
             _ => Ok(()),
         }
     }

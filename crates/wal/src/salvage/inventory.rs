@@ -39,7 +39,7 @@ pub(super) struct Correction {
 
 /// The records and the damage found in the segments read so far.
 #[derive(Default)]
-pub(super) struct Survey {
+pub(super) struct Inventory {
     pub(super) log_id: u64,
     pub(super) trace: Trace,
     pub(super) files: BTreeMap<u32, Arc<dyn DiskFile>>,
@@ -51,11 +51,11 @@ pub(super) struct Survey {
     reached: Option<(u32, u32)>,
 }
 
-impl Survey {
-    pub(super) fn new(log_id: u64) -> Survey {
-        Survey {
+impl Inventory {
+    pub(super) fn new(log_id: u64) -> Inventory {
+        Inventory {
             log_id,
-            ..Survey::default()
+            ..Inventory::default()
         }
     }
 
