@@ -76,7 +76,8 @@ mod tests {
             };
             let (deletes, others): (Vec<_>, Vec<_>) =
                 (deletes.iter().map(delete).collect(), others.iter().map(delete).collect());
-            let (mut set, mut more) = (Intervals::default(), Intervals::default());
+            let mut set = Intervals::default();
+            let mut more = Intervals::default();
             deletes.iter().for_each(|delete| set.insert(delete));
             others.iter().for_each(|delete| more.insert(delete));
             set.extend(more);

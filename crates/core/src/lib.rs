@@ -29,7 +29,9 @@
 //!     }
 //! }
 //!
-//! let (mut state, mut disk, mut effects) = (State::new(), Memory(BTreeMap::new()), Effects::default());
+//! let mut state = State::new();
+//! let mut disk = Memory(BTreeMap::new());
+//! let mut effects = Effects::default();
 //! let put = Put { key: "a".into(), value: "1".into(), ..Put::default() };
 //! let outcome = state.apply(&disk, &Command::Put(put), &mut effects)?;
 //! assert_eq!(outcome.revision, 2);
@@ -57,6 +59,7 @@ mod error;
 mod footprint;
 mod history;
 mod index;
+mod index_scan;
 mod intervals;
 mod key;
 mod key_map;
@@ -81,7 +84,6 @@ mod saved_keys;
 mod selector;
 mod standby;
 mod state;
-mod survey;
 mod sweep;
 mod txn;
 mod unswept;
@@ -102,6 +104,7 @@ pub use command::{
 };
 pub use effects::Effects;
 pub use error::Error;
+pub use index_scan::KeyWrite;
 pub use key_range::{KeyRange, prefix_end};
 pub use keys_only::KeyLookup;
 pub use level::{Level, LevelEntry, LevelRequest};
@@ -118,7 +121,6 @@ pub use restore_error::RestoreError;
 pub use saved_keys::{SavedKeys, SavedKeysError};
 pub use standby::{Copied, ERA_REVISIONS, Source, StandbyChange, StandbyError};
 pub use state::State;
-pub use survey::KeyWrite;
 pub use sweep::Swept;
 pub use validate::Limits;
 pub use values::Values;
@@ -128,12 +130,12 @@ pub use values::Values;
 pub mod internals {
     pub use crate::changes::{settle_times, stamps};
     pub use crate::clock_steps::{ClockStep, ClockSteps, Stamp};
+    pub use crate::index_scan::{Stored, Trail};
     pub use crate::large_revision::LargeRevision;
     pub use crate::lineage::{Evidence, Fork, Lineage, Tenure};
     pub use crate::log_command::{Amendment, LogCommand};
     pub use crate::role::{Epoch, Promotion, Role, role};
     pub use crate::selector::{Selector, separator};
-    pub use crate::survey::{Stored, Trail};
     pub use crate::unswept::Unswept;
 
     /// An estimate of the memory that the keys, their unswept writes and the leases take.
