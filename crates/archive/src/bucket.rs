@@ -260,7 +260,8 @@ impl Archive {
 
     /// The objects in a folder that has no others in it, from a name on.
     pub(crate) async fn list(&self, folder: &str, after: &str) -> Result<Vec<ObjectMeta>, ArchiveError> {
-        let (folder, after) = (self.path(folder), self.path(&format!("{folder}/{after}")));
+        let after = self.path(&format!("{folder}/{after}"));
+        let folder = self.path(folder);
         let mut listed = self.store.list_with_offset(Some(&folder), &after);
         let mut objects = Vec::new();
         while let Some(object) = self.deadline.unless_silent(listed.try_next()).await?? {

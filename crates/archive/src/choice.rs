@@ -95,7 +95,7 @@ fn rank(timelines: &mut [Timeline]) {
             .iter()
             .filter(|timeline| timeline.lineage().is_some() == has_history);
         of_kind
-            .map(|timeline| (standing(timeline), by_time(timeline)))
+            .map(|timeline| (eligibility(timeline), by_time(timeline)))
             .max()
     };
     let is_history_later = best(true) >= best(false);
@@ -114,16 +114,16 @@ fn rank(timelines: &mut [Timeline]) {
             None => (0, 0, is_primary, unix_ms),
         };
         let is_of_later_kind = timeline.lineage().is_some() == is_history_later;
-        (standing(timeline).1, is_of_later_kind, order, timeline.number)
+        (eligibility(timeline).1, is_of_later_kind, order, timeline.number)
     };
-    timelines.sort_by_key(|timeline| (standing(timeline), place(timeline)));
+    timelines.sort_by_key(|timeline| (eligibility(timeline), place(timeline)));
     if let Some(latest) = timelines.iter_mut().max_by_key(|timeline| place(timeline)) {
-        latest.is_upcoming = !standing(latest).0;
+        latest.is_upcoming = !eligibility(latest).0;
     }
 }
 
 /// The primary sort key: whether the timeline has anything to restore, and whether no forced promotion has replaced it.
-fn standing(timeline: &Timeline) -> (bool, bool) {
+fn eligibility(timeline: &Timeline) -> (bool, bool) {
     (
         !timeline.backups.is_empty() || !timeline.problems.is_empty(),
         timeline.replaced_by.is_none(),

@@ -12,7 +12,7 @@ pub(crate) const UNLINKED: &str = "does not continue the segment before it";
 /// Maximum number of segments per object. Bounds how far before a wanted segment a reader must start listing.
 pub(crate) const SEGMENTS_MAX: u64 = 2048;
 /// Listings made before an object counts as missing. During a merge, a listing can miss both the merged object and its parts.
-const LOOKS: usize = 3;
+const LISTINGS_MAX: usize = 3;
 
 /// An object with consecutive segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -172,13 +172,13 @@ impl LogReader {
 
     async fn fetch(&mut self) -> Result<Option<(LogObject, Bytes)>, ArchiveError> {
         let next = self.next;
-        for look in 0..=LOOKS {
-            if look > 0 {
+        for attempt in 0..=LISTINGS_MAX {
+            if attempt > 0 {
                 self.objects = cover(self.archive.log_objects(self.timeline, next).await?).0;
             }
             let reaches = self.objects.partition_point(|object| object.last < next);
             match self.objects.get(reaches) {
-                None if look > 0 => return Ok(None),
+                None if attempt > 0 => return Ok(None),
                 Some(&object) if object.first <= next => {
                     if let Some(bytes) = self.archive.get(&object.name(self.timeline)).await? {
                         return Ok(Some((object, bytes)));

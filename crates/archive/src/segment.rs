@@ -182,7 +182,8 @@ mod tests {
         fn any_change_and_any_cut_is_noticed(header: String, payload: Vec<u8>, at: prop::sample::Index, bit in 0..8_u8) {
             let (sealed, hash) = seal(&header, &payload);
             prop_assert_eq!(unseal(&mut sealed.clone()), Ok((header, Bytes::from(payload), hash)));
-            let (at, mut altered) = (at.index(sealed.len()), sealed.to_vec());
+            let at = at.index(sealed.len());
+            let mut altered = sealed.to_vec();
             altered[at] ^= 1 << bit;
             prop_assert!(unseal::<String>(&mut altered.into()).is_err());
             prop_assert!(unseal::<String>(&mut sealed.slice(..at)).is_err());
