@@ -79,7 +79,9 @@ proptest! {
     fn history_is_what_was_written(steps in prop::collection::vec(step(), 1..30), chunk in 1..4_000_usize) {
         let dir = tempfile::tempdir().expect("a directory");
         let mut store = Store::open(dir.path(), options()).expect("opens");
-        let (mut on_disk, mut index, mut written) = (true, 0, Vec::new());
+        let mut on_disk = true;
+        let mut index = 0;
+        let mut written = Vec::new();
         for step in steps {
             match step {
                 Step::Apply(commands) => {

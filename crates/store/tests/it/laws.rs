@@ -128,7 +128,8 @@ proptest! {
             other.sync().expect("syncs");
         }
         sweep(&other);
-        let (mut from, last) = (0, one.revision());
+        let mut from = 0;
+        let last = one.revision();
         prop_assert_eq!(one.hash_slice(0..=last, u64::MAX).expect("hashes"), other.hash_kv(0).expect("hashes"));
         while from <= last {
             let slice = one.hash_slice(from..=last, bytes_max).expect("hashes");
@@ -182,7 +183,8 @@ proptest! {
         let view = store.snapshot().expect("a view");
         let sent: Vec<Bytes> = view.chunks_in(encoding, None, 200).expect("reads").map(|chunk| chunk.expect("a chunk")).collect();
         let mut chunks = sent.clone();
-        let (at, other) = (at.index(chunks.len()), other.index(chunks.len()));
+        let at = at.index(chunks.len());
+        let other = other.index(chunks.len());
         match tamper {
             0 => {
                 let mut bytes = chunks[at].to_vec();
