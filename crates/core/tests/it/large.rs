@@ -87,7 +87,8 @@ impl World {
             .collect();
         for _ in 0..10 {
             let first = self.below(KEYS);
-            let (key, range_end) = (key(first), key(first + 1 + self.below(KEYS)));
+            let range_end = key(first + 1 + self.below(KEYS));
+            let key = key(first);
             let existing = last
                 .range(key.clone()..range_end.clone())
                 .filter(|(_, (_, exists))| *exists);

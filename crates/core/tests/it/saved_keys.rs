@@ -105,7 +105,8 @@ proptest! {
         max_keys in 1..5_usize,
         swept_keys in 1..10_usize,
     ) {
-        let (mut state, mut disk) = (State::new(), Disk::default());
+        let mut state = State::new();
+        let mut disk = Disk::default();
         for command in &before {
             disk.apply(&mut state, command);
         }

@@ -147,7 +147,8 @@ proptest! {
         after in generate::steps(20),
         revisions in 1..6_usize,
     ) {
-        let (mut source, mut standby) = (Cluster::default(), Cluster::default());
+        let mut source = Cluster::default();
+        let mut standby = Cluster::default();
         source.run(&before);
         standby.change(StandbyChange::Begin(SOURCE)).unwrap();
         source.copy_to(&mut standby, revisions);
@@ -172,7 +173,8 @@ proptest! {
 
     #[test]
     fn a_standby_equals_its_source_wherever_the_stream_is_cut(steps in generate::steps(60), piece in 1..30_usize) {
-        let (mut source, mut standby) = (Cluster::default(), Cluster::default());
+        let mut source = Cluster::default();
+        let mut standby = Cluster::default();
         standby.change(StandbyChange::Begin(SOURCE)).unwrap();
         let command = |step| if let Step::Apply(command) = step { Some(command) } else { None };
         let commands: Vec<Command> = steps.into_iter().filter_map(command).collect();
