@@ -72,7 +72,8 @@ fn generated_code_is_up_to_date() {
         .out_dir(dir.path())
         .compile_fds(descriptors)
         .unwrap();
-    let (kept, mut generated) = (Path::new("src/generated"), contents(dir.path()).unwrap());
+    let kept = Path::new("src/generated");
+    let mut generated = contents(dir.path()).unwrap();
     for (_, code) in generated
         .iter_mut()
         .filter(|(name, _)| *name != "descriptors.bin")
