@@ -194,7 +194,7 @@ impl Feed {
     /// just caught up. Nothing is lost if the call is cancelled.
     ///
     /// # Errors
-    /// If the store cannot be read. The feed must then be dropped.
+    /// If the store cannot be read. The feed must then be dropped, but [`Feed::progress`] is still valid.
     pub async fn next(&mut self) -> Result<Vec<Notification>, StoreFault> {
         loop {
             if self.found.is_empty()

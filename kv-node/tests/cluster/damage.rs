@@ -6,7 +6,9 @@ use std::{
     path::PathBuf,
 };
 
+use futures::{StreamExt as _, stream};
 use kv_core::{Compact, DeleteRange};
+use kv_proto::etcdserverpb::{self as pb, watch_client::WatchClient, watch_request::RequestUnion};
 
 use super::*;
 
@@ -225,4 +227,41 @@ async fn a_single_node_whose_log_has_everything_rebuilds_its_store() {
     flip(&launcher.machines[0], 0);
     run_until_it_serves(&launcher, 0, &large_key(0), large_value(0)).await;
     assert!(is_set_aside(&launcher.machines[0]));
+}
+
+/// Without its progress, the idle watch would resume on another member at a revision that may be compacted.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_watch_gets_its_progress_when_damage_ends_its_stream() {
+    let launcher = Launcher::new(1);
+    stop_all(filled(&launcher).await).await;
+    let nodes = launcher.found().await;
+    flip(&launcher.machines[0], 0);
+    let requests =
+        [(1, "idle".to_owned(), 0), (2, large_key(0), 1)].map(|(watch_id, key, start_revision)| {
+            let create = pb::WatchCreateRequest {
+                watch_id,
+                key: key.into(),
+                start_revision,
+                ..Default::default()
+            };
+            pb::WatchRequest {
+                request_union: Some(RequestUnion::CreateRequest(create)),
+            }
+        });
+    let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", launcher.machines[0].client));
+    let mut client = WatchClient::new(endpoint.unwrap().connect().await.unwrap());
+    let responses = client
+        .watch(stream::iter(requests).chain(stream::pending()))
+        .await;
+    let mut responses = responses.unwrap().into_inner();
+    let mut progress = Vec::new();
+    while let Ok(response) = responses.message().await {
+        let response = response.expect("the stream ends with an error");
+        assert!(response.events.is_empty(), "the value is damaged");
+        if !response.created {
+            progress.push((response.watch_id, response.header.unwrap().revision));
+        }
+    }
+    assert_eq!(progress, [(1, nodes[0].node.store().revision())]);
+    stop_all(nodes).await;
 }

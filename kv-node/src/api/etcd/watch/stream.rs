@@ -163,8 +163,12 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                     self.report_progress();
                     WATCHES.progress.record(began.elapsed());
                 }
-                Happened::Notified(Err(fault)) => self.end(ApiError::from(fault).into()),
+                Happened::Notified(Err(fault)) => {
+                    self.report_final_progress();
+                    self.end(ApiError::from(fault).into());
+                }
                 Happened::Ending(why) => {
+                    self.queue_waiting_notifications();
                     self.report_final_progress();
                     self.end(why.into());
                 }
@@ -364,16 +368,18 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         }
     }
 
+    /// Takes the events that wait in the feed, because no watch has progress to report until then.
+    fn queue_waiting_notifications(&mut self) {
+        if let Some(Ok(notifications)) = self.feed.next().now_or_never() {
+            for notification in notifications {
+                self.queue_notification(notification);
+            }
+        }
+    }
+
     /// Reports progress to every watch before the server ends the stream. etcd's client resumes at the last revision that it was told, so
     /// an idle watch would otherwise resume at one that may be compacted.
     fn report_final_progress(&mut self) {
-        // A watch has no progress to report while events wait in the feed.
-        let Ok(notifications) = self.feed.next().now_or_never().unwrap_or(Ok(Vec::new())) else {
-            return;
-        };
-        for notification in notifications {
-            self.queue_notification(notification);
-        }
         for (id, served) in &self.watches {
             // A client that has the event of that revision resumes after it anyway, and older Go clients would get it twice.
             if let Some(revision) = self.feed.progress(Some(served.key))
