@@ -1,33 +1,38 @@
 """A cluster that is loaded by Quorate's command line, and measured."""
 
+import json
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from launcher.cluster import Cluster
 from launcher.node import Credentials, Node, as_words
-from launcher.processes import HOST, Processes, output_of, temporary_processes
+from launcher.processes import HOST, Failure, Processes, output_of, temporary_processes
 
 from .load import Row, in_background
 from .usage import Usage, context_switches, cpu_seconds, proc_field
 
 READY_KEY = "quorate-bench/ready"
 ENDLESS = 1 << 60
+LEASE_TTL_SECONDS = 10
+# Stores write in the background. After a short load, most of that work would otherwise not be counted.
+WRITE_BACK_SECONDS = 2
 
 
 class MeasuredCluster(Cluster):
     def __init__(self, processes: Processes, node_command: list[str], nodes: list[Node], client: Path, *, joins: bool = False) -> None:
         super().__init__(processes, [*node_command, "--log-level=error"], nodes, joins=joins)
         self._client = client
+        self._login: list[str] = []
 
     @property
     def pids(self) -> list[int]:
         return [node.process.pid for node in self.nodes]
 
     def command(self, *words: object, without: Node | None = None) -> list[str]:
-        return [str(word) for word in (self._client, *words, *self.client_flags(without))]
+        return [str(word) for word in (self._client, *words, *self.client_flags(without), *self._login)]
 
     def succeeds(self, *words: object) -> bool:
         return subprocess.run(self.command(*words), capture_output=True, check=False).returncode == 0
@@ -39,14 +44,50 @@ class MeasuredCluster(Cluster):
             (member_id,) = (cells[0] for cells in members if self.nodes[-1].peer_url in cells)
             output_of(self.command("move-leader", member_id))
 
+    def enable_authentication(self) -> None:
+        """Later commands log in as a user without the root role, so that their permissions are checked."""
+        for words in (
+            "user add root:root",
+            "role add root",
+            "user grant-role root root",
+            "user add bench:bench",
+            "role add bench",
+            "role grant-permission bench readwrite ! --from-key",
+            "user grant-role bench bench",
+            "auth enable",
+        ):
+            output_of(self.command(*words.split()))
+        self._login = ["--user=bench:bench"]
+
+    @contextmanager
+    def renewing_leases(self, count: int) -> Iterator[None]:
+        """Keeps leases alive, each from its own client."""
+        with ExitStack() as stack:
+            clients = []
+            for _ in range(count):
+                lease = output_of(self.command("lease", "grant", LEASE_TTL_SECONDS, "-w", "simple")).split()[1]
+                client = stack.enter_context(subprocess.Popen(self.command("lease", "keep-alive", lease), stdout=subprocess.PIPE))
+                stack.callback(client.kill)
+                assert client.stdout
+                # Connecting and logging in are not part of the load.
+                client.stdout.readline()
+                clients.append(client)
+            yield
+            if any(client.poll() is not None for client in clients):
+                raise Failure("a lease was lost during the load")
+
     def measure(self, load: str, seconds: str, *, at_leader: bool = False) -> Row:
         """Runs a load. The result also has `cpu_us` and `switches`, the CPU time and context switches of all nodes per operation."""
         words = load.split()
         # It has no duration, and is interrupted instead.
         is_endless = words[0] == "lease"
-        words += ["--keepalives", str(ENDLESS)] if is_endless else ["--duration", f"{seconds}s"]
-        flags = self._flags_of(self.leader()) if at_leader else self.client_flags()
-        with in_background([str(self._client), "bench", *words, *flags]) as running:
+        has_total = "--total" in words
+        if is_endless:
+            words += ["--keepalives", str(ENDLESS)]
+        elif not has_total:
+            words += ["--duration", f"{seconds}s"]
+        flags = self._flags_of(self._current_leader()) if at_leader else self.client_flags()
+        with in_background([str(self._client), "bench", *words, *flags, *self._login]) as running:
             if words[0] == "kube":
                 running.skip_phase()
             cpu_before, switches_before = self.cpu_seconds(), self._context_switches()
@@ -54,6 +95,8 @@ class MeasuredCluster(Cluster):
                 time.sleep(float(seconds))
             else:
                 running.child.wait()
+                if has_total:
+                    time.sleep(WRITE_BACK_SECONDS)
             # Before an endless load cleans up.
             cpu_seconds_used, switches_after = self.cpu_seconds() - cpu_before, self._context_switches()
             running.interrupt()
@@ -61,6 +104,13 @@ class MeasuredCluster(Cluster):
         operations = max(row["ops"], 1)
         switches = sum(count - switches_before.get(thread, 0) for thread, count in switches_after.items())
         return row | {"cpu_us": cpu_seconds_used * 1e6 / operations, "switches": switches / operations}
+
+    def _current_leader(self) -> Node:
+        """Asks through the command line, because `leader` does not log in."""
+        for report in json.loads(output_of(self.command("endpoint", "status", "-w", "json"))):
+            if report["Status"].get("leader") == report["Status"]["header"]["member_id"]:
+                return next(node for node in self.nodes if node.client_url == report["Endpoint"])
+        raise Failure("the cluster has no leader")
 
     @staticmethod
     def _flags_of(node: Node) -> list[str]:

@@ -22,7 +22,14 @@ from .load import Row, result_of
 
 PODS = 20_000
 POD_UPDATES = "updates of pods under 3 watches, 128"
+LIGHT_LOAD = "20 writes/s with watches and leases"
+LARGE_VALUES = "first 1,200 writes of 64 kB, 16"
+# The leases that are kept alive during the light load.
+LEASES = 10
 LOADS = {
+    # First, so that it does not pay for the background work that heavier loads leave behind.
+    LIGHT_LOAD: "watch --watchers 1 --idle 50 --writers 1 --conns 3 --rate 20",
+    LARGE_VALUES: "put --clients 16 --value-size 65536 --total 1200",
     LONE_PUT: "put --clients 1",
     "put, 1 client": "put --clients 1",
     "put, 32": "put --clients 32",
@@ -30,6 +37,7 @@ LOADS = {
     "put, 512": "put --clients 512",
     "create, 16 clients, 2 kB": "create --clients 16 --value-size 2000",
     "read, then write if unchanged, 16": "update --clients 16",
+    "conflicting transactions, 16": "update --clients 16 --key-count 16 --value-size 8",
     "one lock, 8": "lock --clients 8",
     "renewals of leases, 32": "lease --clients 32 --total 32",
     "linearizable range, 1": "range --consistency l --clients 1",
@@ -42,6 +50,8 @@ LOADS = {
 }
 # Each cluster has an address of its own, so that both can run at once.
 OTHER_HOST = "127.0.0.2"
+# The addresses of the additional clusters for a load that needs an empty store.
+SPARE_HOSTS = {HOST: "127.0.0.3", OTHER_HOST: "127.0.0.4"}
 
 
 @dataclass(eq=False)
@@ -52,6 +62,7 @@ class Side:
     host: str
     consoles: int = 0
     credentials: Credentials | None = None
+    has_users: bool = False
     results: Results = field(default_factory=Results)
     # Measured after each of its lone puts.
     floor: Floor | None = None
@@ -74,7 +85,7 @@ def parse(description: str, words: list[str]) -> Namespace:
     add("--flag", action="append", default=[])
     add("--consoles", type=at_least(0), default=0)
     add("--chart", type=Path, metavar="FILE")
-    for switch in ("--interleave", "--together", "--tls"):
+    for switch in ("--interleave", "--together", "--tls", "--users"):
         add(switch, action="store_true")
     args = parser.parse_args(_attach_node_flags(words))
     filters = args.loads or [""]
@@ -104,6 +115,8 @@ def _compare(args: Namespace) -> None:
     else:
         program = binaries.etcd(version=None)
         other = Side(f"etcd {binaries.version_of_etcd(program)}", [str(program)], quorate, OTHER_HOST)
+    for side in (other, this):
+        side.has_users = args.users
     with temporary_folder("bench") as folder:
         if LONE_PUT in args.loads and not args.together:
             this.floor = Floor(folder)
@@ -122,7 +135,7 @@ def _compare(args: Namespace) -> None:
 
 def _use_tls(sides: list[Side], quorate: Path, certs: Path) -> None:
     """The nodes require certificates, from clients and from each other."""
-    output_of([quorate, "certs", certs, "--host", f"localhost,{HOST},{OTHER_HOST}"])
+    output_of([quorate, "certs", certs, "--host", ",".join(["localhost", *SPARE_HOSTS, *SPARE_HOSTS.values()])])
     files = {
         "cert-file": certs / "server.pem",
         "key-file": certs / "server-key.pem",
@@ -181,6 +194,8 @@ def _filled_cluster(side: Side) -> Iterator[MeasuredCluster]:
             result_of(fill)
         side.results.filled_mib.append(cluster.memory_mib())
         cluster.lead_from_last_node()
+        if side.has_users:
+            cluster.enable_authentication()
         yield cluster
         # A console that has closed would seem to cost nothing.
         cluster.processes.check()
@@ -195,11 +210,23 @@ def _console(node: Node) -> list[object]:
     return [*command, f"{node.client_url}/v1/cluster/events"]
 
 
-def _measure(side: Side, cluster: MeasuredCluster, load: str, seconds: str) -> None:
+def _run_load(side: Side, cluster: MeasuredCluster, load: str, seconds: str) -> Row:
+    if load == LARGE_VALUES:
+        with empty_cluster(side.node_command, side.client, host=SPARE_HOSTS[side.host], credentials=side.credentials) as empty:
+            if side.has_users:
+                empty.enable_authentication()
+            return empty.measure(LOADS[load], seconds)
+    if load == LIGHT_LOAD:
+        with cluster.renewing_leases(LEASES):
+            return cluster.measure(LOADS[load], seconds)
     if load == POD_UPDATES:
         # Those that exist stay as they are.
         result_of(cluster.command("bench", "kube", "create", "--pods", PODS, "--watchers", 0))
-    row = cluster.measure(LOADS[load], seconds, at_leader=load == LONE_PUT)
+    return cluster.measure(LOADS[load], seconds, at_leader=load == LONE_PUT)
+
+
+def _measure(side: Side, cluster: MeasuredCluster, load: str, seconds: str) -> None:
+    row = _run_load(side, cluster, load, seconds)
     side.results.loads.setdefault(load, []).append(row)
     progress(f"  {load}: {row['ops_per_s']:,.0f} ops/s, p99 {row['p99_ms']:.1f} ms, CPU {row['cpu_us']:.0f} µs")
     if side.floor and load == LONE_PUT:
