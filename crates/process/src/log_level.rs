@@ -11,6 +11,8 @@ use crate::settings::clean;
 const MOVED: &[(&str, &str)] = &[
     ("auth", "security::auth"),
     ("bootstrap", "cluster::bootstrap"),
+    ("cluster::succession", "cluster::leader_transfer"),
+    ("consensus::raft::handover", "consensus::raft::transfer"),
     ("data_dir::storage", "consensus::reconcile"),
     ("faults", "node::faults"),
     ("lease", "cluster::lease"),
@@ -22,6 +24,7 @@ const MOVED: &[(&str, &str)] = &[
     ("peer", "consensus::peer"),
     ("peer::control", "cluster::control"),
     ("raft", "consensus::raft"),
+    ("raft::handover", "consensus::raft::transfer"),
     ("running", "startup::running"),
     ("running::beginning", "startup::running::identity"),
     ("server", "api::server"),
@@ -74,10 +77,13 @@ pub fn normalize(written: &str, default: LevelFilter, warn: &mut dyn FnMut(Strin
 fn moved(module: &str) -> impl Iterator<Item = String> {
     let module = module.strip_prefix("kv_node::").unwrap_or_default();
     MOVED.iter().filter_map(move |(former, current)| {
-        let holds_it = former
-            .strip_prefix(module)
-            .is_some_and(|rest| rest.starts_with("::"));
-        let rest = module.strip_prefix(former).or(holds_it.then_some(""))?;
+        let contains = |path: &str| {
+            path.strip_prefix(module)
+                .is_some_and(|rest| rest.starts_with("::"))
+        };
+        // A move within the module needs no directive, and one could override a more specific directive of the user.
+        let has_left = contains(former) && !contains(current);
+        let rest = module.strip_prefix(former).or(has_left.then_some(""))?;
         Some(format!("kv_node::{current}{rest}"))
     })
 }
@@ -131,6 +137,16 @@ mod tests {
                 "debug,kv_node::membership=off",
                 "cluster::membership::pilot",
                 false,
+            ),
+            (
+                "kv_node::cluster::succession=debug",
+                "cluster::leader_transfer::leader",
+                true,
+            ),
+            (
+                "kv_node::cluster::leader_transfer=debug,kv_node::cluster=warn",
+                "cluster::leader_transfer::leader",
+                true,
             ),
             ("kv_node=info,kv_node::consensus=debug", "consensus::raft", true),
         ] {
