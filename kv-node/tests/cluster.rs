@@ -22,8 +22,8 @@ mod progress;
 mod recover;
 mod releases;
 mod rolled_back;
+mod term_acks;
 mod upkeep;
-mod witnesses;
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 

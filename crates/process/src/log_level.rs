@@ -11,6 +11,8 @@ use crate::settings::clean;
 const MOVED: &[(&str, &str)] = &[
     ("auth", "security::auth"),
     ("bootstrap", "cluster::bootstrap"),
+    ("cluster::lending", "cluster::peer_repair"),
+    ("cluster::membership::copies", "cluster::membership::member_cache"),
     ("cluster::succession", "cluster::leader_transfer"),
     ("consensus::raft::handover", "consensus::raft::transfer"),
     ("data_dir::storage", "consensus::reconcile"),
@@ -19,7 +21,7 @@ const MOVED: &[(&str, &str)] = &[
     ("maintenance", "node::maintenance"),
     ("maintenance::quota", "data_dir::quota"),
     ("membership", "cluster::membership"),
-    ("membership::remember", "cluster::membership::copies"),
+    ("membership::remember", "cluster::membership::member_cache"),
     ("metrics", "telemetry::metrics"),
     ("peer", "consensus::peer"),
     ("peer::control", "cluster::control"),

@@ -12,7 +12,7 @@
 //! | `leader_transfer` | who should lead |
 //! | `control` | the calls between nodes that do not belong to Raft |
 //! | `log_survey` | exchanges log summaries, to detect forks |
-//! | `lending` | fetches the records of damaged blocks from other members |
+//! | `peer_repair` | fetches the records of damaged blocks from other members |
 //! | `releases`, `versions` | the version of the protocol that all members speak |
 //! | `status` | members and their state, as clients and probes see them |
 
@@ -20,10 +20,10 @@ pub(crate) mod bootstrap;
 pub(crate) mod control;
 pub(crate) mod leader_transfer;
 pub(crate) mod lease;
-pub(crate) mod lending;
 pub(crate) mod log_survey;
 pub(crate) mod membership;
 pub(crate) mod monitor;
+pub(crate) mod peer_repair;
 pub(crate) mod probe;
 pub(crate) mod releases;
 pub(crate) mod status;

@@ -3,7 +3,7 @@
 //! A read waits until its node has applied everything that was committed when the read arrived. To find out what that
 //! is, the leader confirms with a round of heartbeats that it still leads; a follower asks the leader for the index,
 //! never for the data. One confirmation serves all reads that are waiting when it starts. Reads that arrive later wait
-//! for the next one. A follower that makes a quorum with the leader needs no heartbeats ([`super::raft::witness`]).
+//! for the next one. A follower that makes a quorum with the leader needs no heartbeats ([`super::raft::term_ack`]).
 //!
 //! For example: a client writes `x = 1` through node A and then reads `x` on node B. B asks the leader for its commit
 //! index, say 57, waits until it has applied entry 57, and then reads its own store. The write was acknowledged before
@@ -34,7 +34,7 @@ use super::{
         Raft,
         closing::unless_closed,
         leader::{Leader, Leadership},
-        witness::{self, Witness},
+        term_ack::{self, TermAck},
     },
 };
 use crate::{runtime::batch::gather, telemetry::metrics};
@@ -147,7 +147,7 @@ impl ReadIndex {
     /// See [`ReadBarrierError`].
     pub(crate) async fn barrier_with(
         &self,
-        term_ack: Option<Witness>,
+        term_ack: Option<TermAck>,
         deadline: Instant,
     ) -> Result<(), ReadBarrierError> {
         let index = tokio::time::timeout_at(deadline, self.confirmed_by_ack(term_ack)).await;
@@ -157,12 +157,12 @@ impl ReadIndex {
         }
     }
 
-    async fn confirmed_by_ack(&self, term_ack: Option<Witness>) -> Option<u64> {
+    async fn confirmed_by_ack(&self, term_ack: Option<TermAck>) -> Option<u64> {
         term_ack?.confirm(&self.raft).await
     }
 
     /// This node's term acknowledgement for the requests that have arrived so far; `None` if the leader could not use it.
-    pub(crate) fn term_ack(&self) -> Option<Witness> {
+    pub(crate) fn term_ack(&self) -> Option<TermAck> {
         self.term_acks.now()
     }
 
@@ -183,7 +183,7 @@ impl ReadIndex {
     }
 
     /// How long a probe should wait for a barrier: longer if round trips are long.
-    pub(crate) fn patience(&self) -> Duration {
+    pub(crate) fn probe_timeout(&self) -> Duration {
         deadlines(&self.leadership).probe().max(3 * self.round_time())
     }
 
@@ -295,7 +295,7 @@ impl ReadIndex {
     ///
     /// # Errors
     /// [`ReadBarrierError::NoLeader`] when this node does not lead or cannot reach a quorum.
-    pub(crate) async fn for_follower(&self, term_ack: Option<Witness>) -> Result<u64, ReadBarrierError> {
+    pub(crate) async fn for_follower(&self, term_ack: Option<TermAck>) -> Result<u64, ReadBarrierError> {
         if let Some(index) = self.confirmed_by_ack(term_ack).await {
             return Ok(index);
         }
@@ -346,9 +346,9 @@ struct TermAcks {
 }
 
 impl TermAcks {
-    fn now(&self) -> Option<Witness> {
-        let is_of_use = self.network.voters() <= witness::VOTERS_MAX;
-        is_of_use.then(|| Witness::of(self.node_id, &self.wal))?
+    fn now(&self) -> Option<TermAck> {
+        let is_of_use = self.network.voters() <= term_ack::VOTERS_MAX;
+        is_of_use.then(|| TermAck::of(self.node_id, &self.wal))?
     }
 }
 

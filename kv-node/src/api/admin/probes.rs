@@ -229,7 +229,7 @@ async fn ready(api: &Api) -> Vec<Check> {
     // Without a leader, the response is certain. If it were delayed, a probe with a short timeout would not learn the reason.
     let timeout = node
         .leader()
-        .map_or(Duration::ZERO, |_| node.inner.read_index.patience());
+        .map_or(Duration::ZERO, |_| node.inner.read_index.probe_timeout());
     let deadline = api.deadline().min(Instant::now() + timeout);
     let failure = match node.read_barrier(deadline).await {
         Err(error) => Some(error.to_string()),

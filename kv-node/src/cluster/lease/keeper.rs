@@ -13,7 +13,7 @@ use crate::{
     cluster::releases::Releases,
     consensus::{
         clock::ClusterClock,
-        raft::{leader::Leadership, witness::Witness},
+        raft::{leader::Leadership, term_ack::TermAck},
         read_index::{ReadBarrierError, ReadIndex},
     },
     format::protocol::Feature,
@@ -88,7 +88,7 @@ impl Keeper {
         &self,
         question: Question,
         ids: &[i64],
-        term_ack: Option<Witness>,
+        term_ack: Option<TermAck>,
         deadline: Instant,
     ) -> Result<Answer, ReadBarrierError> {
         let term = self.leadership.own_term().ok_or(ReadBarrierError::NoLeader)?;

@@ -25,7 +25,7 @@ use crate::{
             deadlines::Messages,
             network::{Network, Transport, never_taken},
         },
-        raft::{leader::Leader, witness::Witness},
+        raft::{leader::Leader, term_ack::TermAck},
         read_index::ReadBarrierError,
     },
     format::types::Member,
@@ -47,7 +47,7 @@ struct Request {
     ids: Vec<i64>,
     /// Saves the leader a round of heartbeats. Releases before 0.1.3 neither send nor read this field.
     #[serde(rename = "witness", default, skip_serializing_if = "Option::is_none")]
-    term_ack: Option<Witness>,
+    term_ack: Option<TermAck>,
     /// See [`crate::consensus::peer::log_headers::check_follower`]. Releases before 0.1.4 neither send nor read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     term_id: Option<u64>,

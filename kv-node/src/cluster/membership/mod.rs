@@ -14,13 +14,13 @@
 //! | `report`, `reporting` | a report on the members and autopilot's decisions for operators |
 //! | `announce` | registers this node with the cluster, and detects when it was removed |
 //! | `moves` | follows members to the addresses that clients have given them |
-//! | `copies` | keeps the member list for the network and on disk |
+//! | `member_cache` | keeps the member list for the network and on disk |
 
 mod announce;
 pub(crate) mod autopilot;
 pub(crate) mod changes;
-pub(crate) mod copies;
 mod health;
+pub(crate) mod member_cache;
 mod moves;
 mod pilot;
 pub(crate) mod report;

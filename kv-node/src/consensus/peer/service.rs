@@ -46,8 +46,8 @@ use crate::{
                 transfers::Transfers,
             },
             state_machine::{Snapshot, SnapshotData},
+            term_ack::TermAck,
             term_history::TermHistory,
-            witness::Witness,
         },
         read_index::ReadIndex,
         write::propose::Proposer,
@@ -526,7 +526,7 @@ impl Peer for PeerService {
         check_follower(&request, self.peer_logs.history())?;
         let index = self
             .read_index
-            .for_follower(Witness::attached(&request))
+            .for_follower(TermAck::attached(&request))
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(ReadIndexResponse { index }))

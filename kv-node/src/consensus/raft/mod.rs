@@ -30,9 +30,9 @@ pub(crate) mod promises;
 pub(crate) mod roles;
 pub(crate) mod snapshot_transfer;
 pub(crate) mod state_machine;
+pub(crate) mod term_ack;
 pub(crate) mod term_history;
 pub(crate) mod transfer;
-pub(crate) mod witness;
 
 use crate::format::types::TypeConfig;
 

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     cluster::{
         control::{ControlClient, Local},
-        lending::Peers,
+        peer_repair::Peers,
     },
     data_dir::storage::{SALVAGE, has_whole_log},
     format::types::Member,

@@ -57,8 +57,8 @@ use crate::{
     cluster::{
         bootstrap::Start,
         control::{self, Calls, Control, ControlClient, Local},
-        lending::Lender,
         log_survey,
+        peer_repair::RepairServer,
     },
     consensus::{
         clock::ClusterClock,
@@ -102,7 +102,7 @@ pub struct Running {
     audit: Option<Audit>,
     local: Arc<Mutex<Local>>,
     control: Control,
-    lender: Lender,
+    repair_server: RepairServer,
     history: TermHistory,
     last_error: LastError,
     peers: Port<PeerPort>,
@@ -299,9 +299,9 @@ impl Running {
         };
         let progress = watch::Sender::new("starting".to_owned());
         let admission = api::Admission::new(progress.subscribe());
-        let lender = Lender::default();
+        let repair_server = RepairServer::default();
         let history = TermHistory::default();
-        let calls = lender.add_to(Calls::while_starting(), &history);
+        let calls = repair_server.add_to(Calls::while_starting(), &history);
         let calls = log_survey::add_while_starting(calls, &history, &local);
         Ok(Running {
             peers: Port::new(
@@ -314,7 +314,7 @@ impl Running {
             clients: Port::new(admission.router()),
             admission,
             control,
-            lender,
+            repair_server,
             history,
             last_error: LastError::load(&settings.data_dir),
             settings,

@@ -14,7 +14,7 @@ use crate::{
         control::{Calls, ControlClient, MemberRequest, Speaks},
         lease::expire::Expiry,
         log_survey::{self, LogSurvey},
-        membership::{Announced, Refused, copies},
+        membership::{Announced, Refused, member_cache},
         monitor::Monitor,
     },
     consensus::{
@@ -116,7 +116,7 @@ impl Running {
         let calls = self.watch_for_forks(node, &deps.survey, calls);
         let calls = inner.leases.add_to(calls);
         let calls = inner.leader_transfer.add_to(calls);
-        let calls = self.lender.add_to(calls, &self.history);
+        let calls = self.repair_server.add_to(calls, &self.history);
         let calls = overview.add_to(calls);
         let calls = allowance::add_to(calls, cluster_id, &inner.space);
         let reviews = allowance::start(node.clone(), deps.client.clone(), self.local.clone());
@@ -386,7 +386,7 @@ impl Running {
         tasks::spawn(
             node,
             "member-cache",
-            copies::remember_members(inner.raft.clone(), deps.network.clone(), self.local.clone()),
+            member_cache::remember_members(inner.raft.clone(), deps.network.clone(), self.local.clone()),
         );
     }
 

@@ -149,7 +149,7 @@ impl Running {
     pub async fn abandon(self, node: Option<Node>) {
         self.stop.cancel();
         self.stop_peers.cancel();
-        self.lender.withdraw().await;
+        self.repair_server.withdraw().await;
         if let Some(node) = node {
             closing::token(&node.inner.raft).cancel();
             // If the log has failed, this returns an error, but Raft stops nevertheless.
@@ -164,6 +164,6 @@ impl Running {
             servers.close();
             servers.wait().await;
         }
-        self.lender.withdraw().await;
+        self.repair_server.withdraw().await;
     }
 }

@@ -18,7 +18,7 @@ use kv_wal::Wal;
 
 use super::{Running, error::RunError};
 use crate::{
-    cluster::{control::ControlClient, lending::Peers},
+    cluster::{control::ControlClient, peer_repair::Peers},
     consensus::{peer::network::Network, reconcile::fetch_from_any},
     data_dir::{
         identity::Identity,
@@ -100,7 +100,7 @@ impl Opening<'_> {
         let dir = self.dir.clone();
         let cluster_id = self.cluster_id;
         let store = spawn_blocking(move || open(&dir, cluster_id)).await??;
-        self.running.lender.offer(cluster_id, &store).await;
+        self.running.repair_server.offer(cluster_id, &store).await;
         Ok(store)
     }
 
@@ -191,7 +191,7 @@ impl Opening<'_> {
     }
 
     async fn load(&self, store: &Store, copies: &Copies) -> Result<Loading, StorageError> {
-        let _paused = self.running.lender.pause().await;
+        let _paused = self.running.repair_server.pause().await;
         Ok(block_in_place(|| repair::load(store, &self.dir, copies))?)
     }
 
@@ -202,7 +202,7 @@ impl Opening<'_> {
 
     /// Returns a new, empty store.
     async fn set_aside(&self, store: Store) -> Result<Store, RunError> {
-        self.running.lender.withdraw().await;
+        self.running.repair_server.withdraw().await;
         let aside = block_in_place(|| {
             drop(store);
             Store::set_aside(&self.dir).map_err(StorageError::SetAside)
@@ -214,11 +214,15 @@ impl Opening<'_> {
 
     /// Installs a snapshot. If that fails, the store is as it was.
     async fn replace(&self, store: &Store, donors: &[(u64, Member)]) -> bool {
-        let Running { lender, progress, .. } = self.running;
+        let Running {
+            repair_server,
+            progress,
+            ..
+        } = self.running;
         progress.send_replace("rebuilding the store from a peer's snapshot".to_owned());
-        lender.withdraw().await;
+        repair_server.withdraw().await;
         let is_replaced = fetch_from_any(store, self.network, donors, self.purged()).await;
-        lender.offer(self.cluster_id, store).await;
+        repair_server.offer(self.cluster_id, store).await;
         is_replaced
     }
 

@@ -20,8 +20,8 @@ mod process;
 mod progress;
 mod restores;
 mod rolled_back;
+mod term_acks;
 mod up;
-mod witnesses;
 
 use std::time::Duration;
 

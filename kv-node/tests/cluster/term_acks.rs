@@ -1,6 +1,6 @@
 //! A follower that asks for a read index confirms the leader itself, but only if the two are a quorum.
 //!
-//! The simulation has the tests about the order of events: `tests/sim/src/scenarios/witnesses.rs`.
+//! The simulation has the tests about the order of events: `tests/sim/src/scenarios/term_acks.rs`.
 
 use super::{
     switches::{Passage, Switches, port},

@@ -45,11 +45,11 @@ struct Answer {
 
 /// Serves records to other members, one call at a time. Clones share the store.
 #[derive(Clone, Default)]
-pub(crate) struct Lender(Arc<Mutex<Option<(u64, Store)>>>);
+pub(crate) struct RepairServer(Arc<Mutex<Option<(u64, Store)>>>);
 
-impl Lender {
+impl RepairServer {
     pub(crate) fn add_to(&self, calls: Calls, history: &TermHistory) -> Calls {
-        calls.within_history(CALL, history, self, Lender::answer)
+        calls.within_history(CALL, history, self, RepairServer::answer)
     }
 
     pub(crate) async fn offer(&self, cluster_id: u64, store: &Store) {

@@ -28,7 +28,7 @@ pub(crate) const VOTERS_MAX: usize = 3;
 
 /// A member's acknowledgement that it has voted in no term after `term`. Valid only for requests that arrived before it was created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Witness {
+pub(crate) struct TermAck {
     member: u64,
     term: u64,
 }
@@ -44,12 +44,12 @@ struct LeaderState<'a> {
     voters: &'a [BTreeSet<u64>],
 }
 
-impl Witness {
+impl TermAck {
     /// Acknowledges the term of the vote in the log. A vote is stored before any candidate receives it, whereas openraft's metrics may lag.
-    pub(crate) fn of(member: u64, wal: &Wal) -> Option<Witness> {
+    pub(crate) fn of(member: u64, wal: &Wal) -> Option<TermAck> {
         let vote: Vote = format::decode(&wal.vote()?).ok()?;
         let term = vote.leader_id.term;
-        Some(Witness { member, term })
+        Some(TermAck { member, term })
     }
 
     /// Adds the acknowledgement to a request whose headers name its sender.
@@ -58,10 +58,10 @@ impl Witness {
     }
 
     /// The acknowledgement in a request, if there is one.
-    pub(crate) fn attached<T>(request: &Request<T>) -> Option<Witness> {
+    pub(crate) fn attached<T>(request: &Request<T>) -> Option<TermAck> {
         let term = request.metadata().get(HEADER)?.to_str().ok()?.parse().ok()?;
         let member = member_of(request.metadata().as_ref())?;
-        Some(Witness { member, term })
+        Some(TermAck { member, term })
     }
 
     /// The read index, if this acknowledgement is enough to confirm that `raft` leads.
@@ -103,7 +103,7 @@ impl Witness {
 mod tests {
     use super::*;
 
-    const ACK: Witness = Witness { member: 2, term: 5 };
+    const ACK: TermAck = TermAck { member: 2, term: 5 };
 
     fn leader(voters: &[BTreeSet<u64>]) -> LeaderState<'_> {
         LeaderState {
@@ -133,7 +133,7 @@ mod tests {
             let index = ACK.read_index(leader(&voters));
             assert_eq!(index, is_enough.then_some(57), "{sets:?}");
         }
-        let own = Witness { member: 1, ..ACK };
+        let own = TermAck { member: 1, ..ACK };
         assert_eq!(own.read_index(leader(&[[1, 2, 3].into()])), None);
     }
 
@@ -141,7 +141,7 @@ mod tests {
     fn the_leader_must_have_committed_an_entry_in_the_acknowledged_term() {
         let voters = [[1, 2, 3].into()];
         for term in [4, 6] {
-            assert_eq!(Witness { term, ..ACK }.read_index(leader(&voters)), None);
+            assert_eq!(TermAck { term, ..ACK }.read_index(leader(&voters)), None);
         }
         for leads_in in [None, Some(6)] {
             let other = LeaderState {

@@ -5,7 +5,7 @@ use kv_proto::peer::{ReadIndexRequest, peer_client::PeerClient};
 use super::{Cluster, simulate, stop_all, until_leader};
 
 #[test]
-fn one_witness_of_three_voters_replaces_the_heartbeats() {
+fn one_term_ack_of_three_voters_replaces_the_heartbeats() {
     simulate(async |world| {
         let cluster = Cluster::new(world, 3, 3).with_flags("--election-timeout=1500");
         let nodes = cluster.found().await;
