@@ -29,7 +29,9 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    peer::{audience::Audience, deadlines::Deadlines, log_headers::for_leader, network::Network},
+    peer::{
+        commit_interest::CommitInterest, deadlines::Deadlines, log_headers::for_leader, network::Network,
+    },
     raft::{
         Raft,
         closing::unless_closed,
@@ -70,7 +72,7 @@ type Waiter = oneshot::Sender<Result<u64, ReadBarrierError>>;
 pub(crate) struct ReadIndex {
     raft: Raft,
     term_acks: TermAcks,
-    audience: Audience,
+    commit_interest: CommitInterest,
     leadership: Leadership,
     queue: mpsc::Sender<Waiter>,
     applied: watch::Receiver<Option<u64>>,
@@ -109,7 +111,7 @@ impl ReadIndex {
         ReadIndex {
             raft,
             term_acks,
-            audience: Audience::default(),
+            commit_interest: CommitInterest::default(),
             leadership,
             queue,
             applied,
@@ -124,7 +126,7 @@ impl ReadIndex {
     /// # Errors
     /// See [`ReadBarrierError`].
     pub(crate) async fn barrier(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
-        self.audience.note();
+        self.commit_interest.note();
         let asked = Instant::now();
         let index = if self.leadership.is_isolated() {
             Err(ReadBarrierError::NoLeader)
@@ -167,8 +169,8 @@ impl ReadIndex {
     }
 
     /// The requests on this node that need the latest commits.
-    pub(crate) fn audience(&self) -> &Audience {
-        &self.audience
+    pub(crate) fn commit_interest(&self) -> &CommitInterest {
+        &self.commit_interest
     }
 
     /// Begins a round that nobody waits for. An isolated node serves no reads, and would otherwise not learn that its leader answers again.
@@ -211,7 +213,7 @@ impl ReadIndex {
     /// # Errors
     /// See [`ReadBarrierError`].
     pub(crate) async fn since_start(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
-        self.audience.note();
+        self.commit_interest.note();
         if self.is_current() {
             Ok(())
         } else {
@@ -257,7 +259,7 @@ impl ReadIndex {
         if self.applied_index() >= index {
             return Ok(());
         }
-        self.audience.note();
+        self.commit_interest.note();
         let mut applied = self.applied.clone();
         let reached = applied.wait_for(|applied| *applied >= Some(index));
         match tokio::time::timeout_at(deadline, self.removed.run_until_cancelled(reached)).await {

@@ -23,7 +23,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{IntoStreamingRequest, Request, Response, Status, Streaming};
 
 use super::{
-    audience::{self, Notice},
+    commit_interest::{self, Notice},
     deadlines::Messages,
     flow::Flow,
     log_headers::{self, with_summary},
@@ -297,7 +297,7 @@ impl NetStreamAppend<TypeConfig> for Connection {
             // may wait for a response that nobody reads any more.
             let frames = paced(self.network.clone(), self.target, Box::pin(frames)).take_until(ended);
             let mut request = with_summary(frames, Some(&summary));
-            audience::invite(&mut request);
+            commit_interest::invite(&mut request);
             let timeout = self.network.deadlines().call();
             let answers = open_append(&mut client, request, timeout, self.network.history()).await?;
             let answers = without_notices(answers, flow.clone());

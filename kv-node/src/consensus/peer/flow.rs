@@ -3,7 +3,7 @@
 //! openraft sends two kinds of requests: with entries, and without, to say how far the log has been committed. One without entries waits as long
 //! as another one will follow anyway: until all earlier ones have been answered, or all their entries are committed. This saves messages:
 //! under load, the next entries follow soon, and say as well what has been committed. If nobody on the follower waits for commits
-//! ([`super::audience`]), it also waits for the next entries, for up to [`HOLD_MAX`].
+//! ([`super::commit_interest`]), it also waits for the next entries, for up to [`HOLD_MAX`].
 
 use std::{
     sync::Arc,
@@ -20,7 +20,7 @@ use tokio::{
 };
 use tokio_stream::wrappers::WatchStream;
 
-use super::audience::Notice;
+use super::commit_interest::Notice;
 use crate::{consensus::raft::log_store::Extent, format::types::TypeConfig};
 
 type Request = AppendEntriesRequest<TypeConfig>;

@@ -11,12 +11,12 @@
 //! | `names` | finds their addresses |
 //! | `deadlines` | how long they wait |
 //! | `flow` | holds back requests that can wait for the next one |
-//! | `audience` | lets a follower say whether anybody waits for commits |
+//! | `commit_interest` | lets a follower say whether anybody waits for commits |
 //! | `repeats` | holds back responses that confirm nothing new |
 //!
 //! The port also serves rare calls outside Raft, which are in `cluster::control`.
 
-pub(crate) mod audience;
+pub(crate) mod commit_interest;
 pub(crate) mod connection;
 pub(crate) mod deadlines;
 mod flow;

@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request, Response, Status, Streaming, service::interceptor::InterceptedService};
 
 use super::{
-    audience,
+    commit_interest,
     log_headers::{check_follower, set_summary, summary_in},
     network::{CLUSTER_HEADER, TARGET_HEADER, member_of},
     repeats,
@@ -351,7 +351,7 @@ impl Peer for PeerService {
         self.call(asked).await?;
         responds.await.map_err(stopped)?;
         let over = self.replace_append(member_of(request.metadata().as_ref()));
-        let takes_notices = audience::is_invited(&request);
+        let takes_notices = commit_interest::is_invited(&request);
         let leader = Sender::new(self, request.into_inner(), log);
         let space = self.space.clone();
         // A broken stream or frame ends the input. Earlier requests are still answered, and then the leader
@@ -386,9 +386,9 @@ impl Peer for PeerService {
         if !takes_notices {
             return Ok(Response::new(Box::pin(answers)));
         }
-        let audience = self.read_index.audience().clone();
+        let commit_interest = self.read_index.commit_interest().clone();
         let hub = self.hub.clone();
-        let frames = audience.among(answers, move || hub.has_watches());
+        let frames = commit_interest.among(answers, move || hub.has_watches());
         Ok(Response::new(Box::pin(frames)))
     }
 

@@ -114,7 +114,7 @@ impl Forwarder {
                 return Attempt::NotLeader;
             }
         };
-        self.read_index.audience().note();
+        self.read_index.commit_interest().note();
         // Fails unless this write is being followed, which is rare.
         let _ = FORWARDED_AT.try_with(|at| at.set(Some(Instant::now())));
         let (answer, waiting) = oneshot::channel();

@@ -64,7 +64,7 @@ pub(super) fn is_invited<T>(request: &Request<T>) -> bool {
 
 /// The requests on this node that need the latest commits. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Audience(Arc<Mutex<Latest>>);
+pub(crate) struct CommitInterest(Arc<Mutex<Latest>>);
 
 #[derive(Default)]
 struct Latest {
@@ -73,7 +73,7 @@ struct Latest {
     stream: Option<Waker>,
 }
 
-impl Audience {
+impl CommitInterest {
     /// Notes a request. The leader hears of it at once.
     pub(crate) fn note(&self) {
         let mut latest = self.0.lock();
@@ -146,18 +146,18 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_leader_hears_when_clients_come_and_go() {
-        let audience = Audience::default();
+        let commit_interest = CommitInterest::default();
         let is_watched = AtomicBool::new(false);
         let (sender, responses) = mpsc::unbounded();
         let respond = || sender.unbounded_send(shortest_response()).unwrap();
         let has_watches = || is_watched.load(Ordering::Relaxed);
-        let mut frames = audience.clone().among(responses, has_watches);
+        let mut frames = commit_interest.clone().among(responses, has_watches);
         assert_eq!(packet(&mut frames), []);
         respond();
         respond();
         assert_eq!(packet(&mut frames), [Some(Unawaited), None, None]);
 
-        audience.note();
+        commit_interest.note();
         assert_eq!(packet(&mut frames), [Some(Awaited)]);
         respond();
         assert_eq!(packet(&mut frames), [None]);
@@ -175,12 +175,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_request_wakes_a_stream_without_responses() {
-        let audience = Audience::default();
+        let commit_interest = CommitInterest::default();
         let responses = stream::iter([shortest_response()]).chain(stream::pending());
-        let frames = audience.clone().among(responses, || false);
+        let frames = commit_interest.clone().among(responses, || false);
         let sent = tokio::spawn(frames.take(3).collect::<Vec<_>>());
         tokio::time::sleep(LINGER).await;
-        audience.note();
+        commit_interest.note();
         let sent = tokio::time::timeout(LINGER, sent).await.unwrap().unwrap();
         assert_eq!(Notice::of(sent[2].as_ref().unwrap()), Some(Awaited));
     }
