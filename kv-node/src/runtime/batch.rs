@@ -5,7 +5,7 @@
 //! first request wakes the task that makes the batch, which would then run before the other requests have been read
 //! from their connections. This module lets those tasks run first.
 //!
-//! Each turn polls the network, which is a system call. [`Crowd`] saves them while requests come one at a time.
+//! Each turn polls the network, which is a system call. [`OverlapDetector`] saves them while requests come one at a time.
 
 use tokio::sync::mpsc;
 
@@ -39,12 +39,12 @@ pub(crate) fn fill<T>(queue: &mut mpsc::Receiver<T>, batch: &mut Vec<T>, max: us
 
 /// Remembers whether requests have overlapped lately, and so whether it pays to look for more of them.
 #[derive(Default)]
-pub(crate) struct Crowd {
+pub(crate) struct OverlapDetector {
     /// For how many more batches to look.
     batches: u32,
 }
 
-impl Crowd {
+impl OverlapDetector {
     /// Called with the first request of a batch. Lets the senders of others run, unless requests come one at a time.
     /// `is_busy`: whether an earlier batch is still in progress.
     pub(crate) async fn let_senders_run(&mut self, is_busy: bool) {
@@ -82,10 +82,10 @@ mod tests {
 
     #[tokio::test]
     async fn only_requests_that_overlap_wait_for_others() {
-        let mut crowd = Crowd::default();
+        let mut overlap = OverlapDetector::default();
         let mut waits = |is_busy, requests| {
-            let waits = crowd.let_senders_run(is_busy).now_or_never().is_none();
-            crowd.note(requests);
+            let waits = overlap.let_senders_run(is_busy).now_or_never().is_none();
+            overlap.note(requests);
             waits
         };
         assert!(!waits(false, 1));

@@ -34,7 +34,7 @@ use crate::{
         self,
         types::{Attempt, Member, ProposeError},
     },
-    runtime::batch::Crowd,
+    runtime::batch::OverlapDetector,
 };
 
 /// Maximum number of proposals in one call.
@@ -169,16 +169,16 @@ struct LeaderCaller {
 async fn run_lane(calls: LeaderCaller, mut queue: mpsc::Receiver<ForwardRequest>) {
     let places = Arc::new(Semaphore::new(CALLS_MAX));
     let mut held = None;
-    let mut crowd = Crowd::default();
+    let mut overlap = OverlapDetector::default();
     while let Some(first) = next(&mut held, &mut queue).await {
         let Ok(place) = places.clone().acquire_owned().await else {
             return;
         };
-        crowd
+        overlap
             .let_senders_run(places.available_permits() < CALLS_MAX - 1)
             .await;
         let batch = take_batch(first, &mut held, &mut queue);
-        crowd.note(batch.len());
+        overlap.note(batch.len());
         tokio::spawn(calls.clone().send(batch, place));
     }
 }

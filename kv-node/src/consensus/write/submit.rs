@@ -18,7 +18,7 @@ use super::propose::PENDING_MAX;
 use crate::{
     consensus::raft::{Raft, closing},
     format::types::{EntryOutcome, Proposal, TypeConfig},
-    runtime::batch::{Crowd, fill},
+    runtime::batch::{OverlapDetector, fill},
 };
 
 /// Maximum number of proposals in one batch.
@@ -100,7 +100,7 @@ impl Submitter {
 async fn run(raft: Raft, mut queue: mpsc::Receiver<SubmitRequest>) {
     let window = Arc::new(Semaphore::new(BATCHES_MAX));
     let mut batch = Vec::new();
-    let mut crowd = Crowd::default();
+    let mut overlap = OverlapDetector::default();
     loop {
         let Ok(permit) = window.clone().acquire_owned().await else {
             return;
@@ -108,11 +108,11 @@ async fn run(raft: Raft, mut queue: mpsc::Receiver<SubmitRequest>) {
         if queue.recv_many(&mut batch, BATCH_MAX).await == 0 {
             return;
         }
-        crowd
+        overlap
             .let_senders_run(window.available_permits() < BATCHES_MAX - 1)
             .await;
         fill(&mut queue, &mut batch, BATCH_MAX);
-        crowd.note(batch.len());
+        overlap.note(batch.len());
         // Proposals whose callers have stopped waiting are not submitted.
         batch.retain(|waiting| !waiting.answer.is_closed());
         tokio::spawn(submit(raft.clone(), std::mem::take(&mut batch), permit));
