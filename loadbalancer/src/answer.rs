@@ -16,7 +16,7 @@ const TOO_MANY: &str = "etcdserver: too many requests";
 
 /// Why no backend answered a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Trouble {
+pub(crate) enum ProxyError {
     /// No backend accepted the request: certainly not executed.
     NotExecuted,
     /// The connection broke after the request was sent: the outcome is unknown.
@@ -82,7 +82,7 @@ struct Row {
     text: &'static str,
 }
 
-impl Trouble {
+impl ProxyError {
     fn row(self, kind: Kind) -> Row {
         use StatusCode as Http;
         use tonic::Code;
@@ -93,106 +93,106 @@ impl Trouble {
             text,
         };
         match (self, kind) {
-            (Trouble::NotExecuted, Kind::Node) => row(
+            (ProxyError::NotExecuted, Kind::Node) => row(
                 Http::SERVICE_UNAVAILABLE,
                 Code::Unavailable,
                 "not_executed",
                 "no storage node could take the request: it was not executed",
             ),
-            (Trouble::NotExecuted, Kind::Web) => row(
+            (ProxyError::NotExecuted, Kind::Web) => row(
                 Http::SERVICE_UNAVAILABLE,
                 Code::Unavailable,
                 "not_executed",
                 "no web app could take the request: nothing was changed",
             ),
-            (Trouble::Broken, Kind::Node) => {
+            (ProxyError::Broken, Kind::Node) => {
                 row(Http::BAD_GATEWAY, Code::Unavailable, "unknown", UNKNOWN_OUTCOME)
             }
-            (Trouble::Broken, Kind::Web) => row(
+            (ProxyError::Broken, Kind::Web) => row(
                 Http::BAD_GATEWAY,
                 Code::Unavailable,
                 "unknown",
                 "the connection to the web app was lost: the request may have been executed",
             ),
-            (Trouble::Timeout, Kind::Node) => row(
+            (ProxyError::Timeout, Kind::Node) => row(
                 Http::GATEWAY_TIMEOUT,
                 Code::Unavailable,
                 "unknown",
                 UNKNOWN_OUTCOME,
             ),
-            (Trouble::Timeout, Kind::Web) => row(
+            (ProxyError::Timeout, Kind::Web) => row(
                 Http::GATEWAY_TIMEOUT,
                 Code::Unavailable,
                 "unknown",
                 "the web app did not answer in time: the request may have been executed",
             ),
-            (Trouble::Full, _) => row(
+            (ProxyError::Full, _) => row(
                 Http::SERVICE_UNAVAILABLE,
                 Code::ResourceExhausted,
                 "not_executed",
                 TOO_MANY,
             ),
-            (Trouble::NoRoute, _) => row(
+            (ProxyError::NoRoute, _) => row(
                 Http::NOT_FOUND,
                 Code::Unimplemented,
                 "not_executed",
                 "no service has announced this path",
             ),
-            (Trouble::NoFile, _) => row(
+            (ProxyError::NoFile, _) => row(
                 Http::NOT_FOUND,
                 Code::Unimplemented,
                 "not_executed",
                 "there is no such file",
             ),
-            (Trouble::NotAllowed, _) => row(
+            (ProxyError::NotAllowed, _) => row(
                 Http::METHOD_NOT_ALLOWED,
                 Code::Unimplemented,
                 "not_executed",
                 "files can only be read, with GET or HEAD",
             ),
-            (Trouble::BadTarget, _) => row(
+            (ProxyError::BadTarget, _) => row(
                 Http::BAD_REQUEST,
                 Code::InvalidArgument,
                 "not_executed",
                 "a request needs a path that begins with a slash, and a single valid Host header",
             ),
-            (Trouble::AmbiguousPath, _) => row(
+            (ProxyError::AmbiguousPath, _) => row(
                 Http::BAD_REQUEST,
                 Code::InvalidArgument,
                 "not_executed",
                 "the path is ambiguous: an encoded slash, a backslash or a semicolon in it could lead to another service",
             ),
-            (Trouble::Loop, _) => row(
+            (ProxyError::Loop, _) => row(
                 Http::LOOP_DETECTED,
                 Code::Internal,
                 "not_executed",
                 "this request has already passed the balancer: the address of a backend leads back to it, or a service has passed on the header CDN-Loop",
             ),
-            (Trouble::Connect, _) => row(
+            (ProxyError::Connect, _) => row(
                 Http::NOT_IMPLEMENTED,
                 Code::Unimplemented,
                 "not_executed",
                 "the balancer does not open tunnels with CONNECT",
             ),
-            (Trouble::BadBody, _) => row(
+            (ProxyError::BadBody, _) => row(
                 Http::BAD_REQUEST,
                 Code::InvalidArgument,
                 "unknown",
                 "the body is malformed or incomplete: a backend may have received its beginning",
             ),
-            (Trouble::Coding, _) => row(
+            (ProxyError::Coding, _) => row(
                 Http::NOT_IMPLEMENTED,
                 Code::Unimplemented,
                 "not_executed",
                 "the only Transfer-Encoding is chunked",
             ),
-            (Trouble::NoGrpc, _) => row(
+            (ProxyError::NoGrpc, _) => row(
                 Http::NOT_IMPLEMENTED,
                 Code::Unimplemented,
                 "not_executed",
                 "this service is announced with HTTP/1.1, which cannot carry gRPC: announce it with the protocol grpc",
             ),
-            (Trouble::GrpcOverHttp1, _) => row(
+            (ProxyError::GrpcOverHttp1, _) => row(
                 Http::HTTP_VERSION_NOT_SUPPORTED,
                 Code::Internal,
                 "not_executed",
@@ -204,8 +204,8 @@ impl Trouble {
 
 /// The response to a request that no backend answered.
 #[must_use]
-pub(crate) fn answer(trouble: Trouble, kind: Kind, style: Style) -> Response<ProxyBody> {
-    let row = trouble.row(kind);
+pub(crate) fn answer(error: ProxyError, kind: Kind, style: Style) -> Response<ProxyBody> {
+    let row = error.row(kind);
     let mut response = match style {
         Style::Grpc => {
             let mut response = Response::new(ProxyBody::own(""));
@@ -229,10 +229,10 @@ pub(crate) fn answer(trouble: Trouble, kind: Kind, style: Style) -> Response<Pro
 /// Like [`answer`], for a browser's `EventSource` that watches keys. It gives up for good at any status other than 200, so it gets the
 /// error as a comment, as from a node.
 #[must_use]
-pub(crate) fn answer_event_source(trouble: Trouble) -> Response<ProxyBody> {
-    let row = trouble.row(Kind::Node);
+pub(crate) fn answer_event_source(error: ProxyError) -> Response<ProxyBody> {
+    let row = error.row(Kind::Node);
     if !row.http.is_server_error() {
-        return answer(trouble, Kind::Node, Style::Json);
+        return answer(error, Kind::Node, Style::Json);
     }
     let comment = format!("retry: 1000\n: {}\n\n", json(&row));
     own(StatusCode::OK, EVENT_STREAM, comment)
@@ -290,28 +290,25 @@ fn page(row: &Row) -> String {
 mod tests {
     use super::*;
 
-    const ALL: [Trouble; 6] = [
-        Trouble::NotExecuted,
-        Trouble::Broken,
-        Trouble::Timeout,
-        Trouble::Full,
-        Trouble::Connect,
-        Trouble::GrpcOverHttp1,
+    const ALL: [ProxyError; 6] = [
+        ProxyError::NotExecuted,
+        ProxyError::Broken,
+        ProxyError::Timeout,
+        ProxyError::Full,
+        ProxyError::Connect,
+        ProxyError::GrpcOverHttp1,
     ];
 
     #[test]
     fn table() {
         let mut lines = Vec::new();
-        for trouble in ALL {
-            let grpc = answer(trouble, Kind::Node, Style::Grpc);
-            let json = answer(trouble, Kind::Node, Style::Json);
+        for error in ALL {
+            let grpc = answer(error, Kind::Node, Style::Grpc);
+            let json = answer(error, Kind::Node, Style::Json);
             let status = grpc.headers()["grpc-status"].to_str().unwrap().to_owned();
-            lines.push(format!(
-                "{trouble:?} grpc={status} http={}",
-                json.status().as_u16()
-            ));
+            lines.push(format!("{error:?} grpc={status} http={}", json.status().as_u16()));
             assert_eq!(grpc.status(), 200);
-            assert_eq!(answer(trouble, Kind::Web, Style::Html).status(), json.status());
+            assert_eq!(answer(error, Kind::Web, Style::Html).status(), json.status());
         }
         assert_eq!(
             lines,

@@ -105,7 +105,7 @@ pub(crate) struct Backend {
     /// When it becomes usable, in milliseconds after `epoch`; 0 if it is usable now.
     usable_at_ms: AtomicU64,
     /// Whether there is a failure or ejection that a success should clear.
-    troubled: AtomicBool,
+    has_failed: AtomicBool,
     /// Whether its last check timed out.
     is_silent: AtomicBool,
     /// Notified at each check that times out while it is down.
@@ -136,7 +136,7 @@ impl Backend {
             health: Mutex::new(Health::new(thresholds, now)),
             last_check: Mutex::new(None),
             usable_at_ms: AtomicU64::new(NEVER),
-            troubled: AtomicBool::new(false),
+            has_failed: AtomicBool::new(false),
             is_silent: AtomicBool::new(false),
             frozen: Arc::default(),
             name: Mutex::new(None),
@@ -311,8 +311,8 @@ impl Backend {
 
     /// Records that it answered a request.
     pub(crate) fn succeeded(&self) {
-        if self.troubled.load(Relaxed) {
-            self.troubled.store(false, Relaxed);
+        if self.has_failed.load(Relaxed) {
+            self.has_failed.store(false, Relaxed);
             self.judge(Health::succeeded);
         }
     }
@@ -322,7 +322,7 @@ impl Backend {
         self.counters.errors.fetch_add(1, Relaxed);
         let changed = self.judge(|health, now| health.failed(failure, now));
         // Only now: otherwise a response that arrives in between could clear it.
-        self.troubled.store(true, Relaxed);
+        self.has_failed.store(true, Relaxed);
         if changed && self.state().0 == State::Ejected {
             self.counters.ejections.fetch_add(1, Relaxed);
             tracing::warn!(backend = %self.addr, kind = self.kind.as_str(), %why, "ejected");

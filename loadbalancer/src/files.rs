@@ -12,7 +12,7 @@ use http_body_util::{BodyExt, Empty};
 use percent_encoding::percent_decode_str;
 use tower_http::services::ServeDir;
 
-use crate::answer::{Trouble, own};
+use crate::answer::{ProxyError, own};
 use crate::body::ProxyBody;
 use crate::route_path::{InvalidPath, Path};
 
@@ -59,30 +59,30 @@ impl Files {
     /// Serves a file. In place of a folder, that is its `index.html`.
     ///
     /// # Errors
-    /// [`Trouble::NoFile`] if there is no such file, [`Trouble::NotAllowed`] for methods other than GET and HEAD.
-    pub(crate) async fn serve(&self, parts: &Parts) -> Result<Response<ProxyBody>, Trouble> {
+    /// [`ProxyError::NoFile`] if there is no such file, [`ProxyError::NotAllowed`] for methods other than GET and HEAD.
+    pub(crate) async fn serve(&self, parts: &Parts) -> Result<Response<ProxyBody>, ProxyError> {
         if parts.method != Method::GET && parts.method != Method::HEAD {
-            return Err(Trouble::NotAllowed);
+            return Err(ProxyError::NotAllowed);
         }
         if self.path.rest(parts.uri.path()) == Some("") {
             // Otherwise, links on the page would lead elsewhere.
             return Ok(redirect(&parts.uri));
         }
         if !self.is_readable(parts.uri.path()).await {
-            return Err(Trouble::NoFile);
+            return Err(ProxyError::NoFile);
         }
         let mut headers = parts.headers.clone();
         let response = loop {
             let mut request = Request::new(Empty::<bytes::Bytes>::new());
             *request.method_mut() = parts.method.clone();
-            *request.uri_mut() = self.below(&parts.uri).ok_or(Trouble::NoFile)?;
+            *request.uri_mut() = self.below(&parts.uri).ok_or(ProxyError::NoFile)?;
             *request.headers_mut() = headers.clone();
             let response = ServeDir::new(&self.folder)
                 .try_call(request)
                 .await
                 .map_err(|error| {
                     tracing::warn!(path = parts.uri.path(), %error, "cannot read a file");
-                    Trouble::NoFile
+                    ProxyError::NoFile
                 })?;
             // `ServeDir` ignores `If-Range`. A client that continues a download needs the whole file if it has changed.
             let known = headers.remove(IF_RANGE);
@@ -92,7 +92,7 @@ impl Files {
             }
         };
         if response.status() == StatusCode::NOT_FOUND {
-            return Err(Trouble::NoFile);
+            return Err(ProxyError::NoFile);
         }
         if response.status().is_redirection() && response.headers().contains_key(LOCATION) {
             // A folder without a slash at the end. `ServeDir` does not know the path that it is below.

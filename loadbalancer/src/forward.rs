@@ -14,7 +14,7 @@ use http::{HeaderMap, Method, Response, StatusCode, Version};
 use hyper::body::Incoming;
 
 use crate::access_log::Served;
-use crate::answer::{Style, Trouble, answer, own};
+use crate::answer::{ProxyError, Style, answer, own};
 use crate::backend::{Backend, Kind};
 use crate::body::{BackendBody, ProxyBody};
 use crate::headers;
@@ -36,13 +36,13 @@ const ATTEMPTS_MAX: usize = 5;
 /// The response to a request that cannot be forwarded to any backend.
 pub(crate) fn refusal(parts: &Parts, kind: Kind, style: Style) -> Option<Response<ProxyBody>> {
     if parts.method == Method::CONNECT {
-        return Some(answer(Trouble::Connect, kind, style));
+        return Some(answer(ProxyError::Connect, kind, style));
     }
     if headers::has_other_coding(&parts.headers) {
-        return Some(answer(Trouble::Coding, kind, style));
+        return Some(answer(ProxyError::Coding, kind, style));
     }
     (style == Style::Grpc && parts.version != Version::HTTP_2)
-        .then(|| answer(Trouble::GrpcOverHttp1, kind, Style::Json))
+        .then(|| answer(ProxyError::GrpcOverHttp1, kind, Style::Json))
 }
 
 /// Tries one backend after the other. `served` tells which one was the last, also after an error.
@@ -53,13 +53,13 @@ pub(crate) async fn deliver(
     style: Style,
     visitor: &Visitor,
     served: &mut Option<Served>,
-) -> Result<Response<ProxyBody>, Trouble> {
+) -> Result<Response<ProxyBody>, ProxyError> {
     let replay = Replay::new(body, parts.version);
     let attempt = Attempt::new(parts, visitor, &replay, style, pool.response_timeout());
     let mut picker = pool.picker_for(parts, attempt.is_read_only);
     let share = pool.admit(visitor.ip)?;
     // The error to report if no further attempt succeeds.
-    let mut trouble = Trouble::NotExecuted;
+    let mut error = ProxyError::NotExecuted;
     let mut failed_on: Option<Arc<Backend>> = None;
     let mut retries = 0;
     for _ in 0..ATTEMPTS_MAX {
@@ -70,7 +70,7 @@ pub(crate) async fn deliver(
         }
         let lease = match picker.next_backend() {
             Ok(lease) => lease,
-            Err(NoBackend::Full) if trouble == Trouble::NotExecuted => return Err(Trouble::Full),
+            Err(NoBackend::Full) if error == ProxyError::NotExecuted => return Err(ProxyError::Full),
             Err(_) => break,
         };
         if let Some(backend) = failed_on.take() {
@@ -84,10 +84,10 @@ pub(crate) async fn deliver(
             retries,
         });
         if attempt.is_grpc && (backend.kind, backend.dial.protocol) == (Kind::Web, Protocol::Http) {
-            trouble = if trouble == Trouble::NotExecuted {
-                Trouble::NoGrpc
+            error = if error == ProxyError::NotExecuted {
+                ProxyError::NoGrpc
             } else {
-                trouble
+                error
             };
             continue;
         }
@@ -112,12 +112,12 @@ pub(crate) async fn deliver(
         };
         note(&backend, &failure, &attempt);
         if replay.progress() == Progress::Aborted && parts.version != Version::HTTP_2 {
-            return Err(Trouble::BadBody);
+            return Err(ProxyError::BadBody);
         }
         if !failure.is_certain() {
-            trouble = match failure {
-                Failure::Timeout(_) => Trouble::Timeout,
-                _ => Trouble::Broken,
+            error = match failure {
+                Failure::Timeout(_) => ProxyError::Timeout,
+                _ => ProxyError::Broken,
             };
             if !attempt.is_read_only || replay.progress() == Progress::Aborted {
                 break;
@@ -125,7 +125,7 @@ pub(crate) async fn deliver(
         }
         failed_on = Some(backend);
     }
-    Err(trouble)
+    Err(error)
 }
 
 /// Whether a node's response is a stream of events, as server-sent events or through the JSON gateway.

@@ -18,7 +18,7 @@ use arc_swap::ArcSwap;
 use kv_client::Circuit;
 use kv_serve::Clients;
 
-use crate::answer::Trouble;
+use crate::answer::ProxyError;
 use crate::backend::{Backend, Kind, Lease, Suspicion};
 use crate::budget::RetryBudget;
 use crate::health::State;
@@ -63,11 +63,11 @@ pub(crate) struct Totals {
 
 impl Totals {
     /// Counts a request that no backend answered. One that only reads has no effect, so its outcome is never unknown.
-    pub(crate) fn count(&self, trouble: Trouble, is_read_only: bool) {
-        let counter = match trouble {
-            Trouble::Broken | Trouble::Timeout if is_read_only => &self.undelivered,
-            Trouble::Broken | Trouble::Timeout => &self.broken,
-            Trouble::Full => &self.rejected,
+    pub(crate) fn count(&self, error: ProxyError, is_read_only: bool) {
+        let counter = match error {
+            ProxyError::Broken | ProxyError::Timeout if is_read_only => &self.undelivered,
+            ProxyError::Broken | ProxyError::Timeout => &self.broken,
+            ProxyError::Full => &self.rejected,
             _ => &self.undelivered,
         };
         counter.fetch_add(1, Relaxed);
@@ -211,13 +211,13 @@ impl Pool {
     /// Counts a request against its client's share of the limit. `None` for the pool of a listener, which does that itself.
     ///
     /// # Errors
-    /// [`Trouble::Full`] if the client has used up its share.
-    pub(crate) fn admit(&self, client: IpAddr) -> Result<Option<Share>, Trouble> {
+    /// [`ProxyError::Full`] if the client has used up its share.
+    pub(crate) fn admit(&self, client: IpAddr) -> Result<Option<Share>, ProxyError> {
         if self.visitors.is_some() {
             return Ok(None);
         }
         let free = self.in_flight_max.saturating_sub(self.in_flight());
-        self.shares.take(client, free).map(Some).ok_or(Trouble::Full)
+        self.shares.take(client, free).map(Some).ok_or(ProxyError::Full)
     }
 
     /// Starts to choose backends for this request.

@@ -16,7 +16,7 @@ use http::{HeaderValue, Method, Response, Uri};
 use http_body::Body;
 use tokio::sync::Semaphore;
 
-use crate::answer::Trouble;
+use crate::answer::ProxyError;
 use crate::request_path::without_dot_segments;
 pub(crate) use page::Asked;
 use page::Page;
@@ -125,8 +125,11 @@ impl Slot<'_> {
     }
 
     /// Records that the service has not answered.
-    pub(crate) fn failed(mut self, trouble: Trouble) {
-        self.invalidates &= matches!(trouble, Trouble::Broken | Trouble::Timeout | Trouble::BadBody);
+    pub(crate) fn failed(mut self, error: ProxyError) {
+        self.invalidates &= matches!(
+            error,
+            ProxyError::Broken | ProxyError::Timeout | ProxyError::BadBody
+        );
     }
 
     fn record<B>(&self, response: &Response<B>) -> Option<Recording> {

@@ -160,10 +160,10 @@ fn a_write_removes_the_page_unless_it_certainly_had_no_effect() {
     };
     assert!(!survives(|slot| answer(slot, 200, &[SHARED], "")));
     assert!(!survives(|slot| answer(slot, 500, &[], "")));
-    assert!(!survives(|slot| slot.failed(Trouble::Timeout)));
+    assert!(!survives(|slot| slot.failed(ProxyError::Timeout)));
     assert!(!survives(|slot| drop(slot)));
     assert!(survives(|slot| answer(slot, 403, &[], "")));
-    assert!(survives(|slot| slot.failed(Trouble::Full)));
+    assert!(survives(|slot| slot.failed(ProxyError::Full)));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use http_body::Body as _;
 use hyper::body::Incoming;
 
 use crate::access_log::{AccessLog, Logged, PendingLine};
-use crate::answer::{Style, Trouble, answer, answer_event_source};
+use crate::answer::{ProxyError, Style, answer, answer_event_source};
 use crate::backend::Kind;
 use crate::body::ProxyBody;
 use crate::cache::{Asked, Cache, Recorded, Slot};
@@ -111,7 +111,7 @@ impl Proxy {
         let is_loop = request.headers().get_all(LOOP).iter().any(|id| *id == self.id);
         request.headers_mut().append(LOOP, self.id.clone());
         let mut response = if is_loop {
-            answer(Trouble::Loop, self.kind, Style::Json).map(Recorded::not)
+            answer(ProxyError::Loop, self.kind, Style::Json).map(Recorded::not)
         } else {
             self.answer(request, visitor).await
         };
@@ -135,18 +135,18 @@ impl Proxy {
             return health.answer().map(Recorded::not);
         }
         let is_loading = self.routes.is_loading();
-        let unserved = |trouble| match trouble {
+        let unserved = |error| match error {
             // A client would take status 404 to mean that its order, for example, does not exist.
-            Trouble::NoRoute | Trouble::NoFile | Trouble::NotAllowed if is_loading => {
-                answer(Trouble::NotExecuted, self.kind, style)
+            ProxyError::NoRoute | ProxyError::NoFile | ProxyError::NotAllowed if is_loading => {
+                answer(ProxyError::NotExecuted, self.kind, style)
             }
-            _ => answer(trouble, self.kind, style),
+            _ => answer(error, self.kind, style),
         };
         let response = match self.routes.find(target::routed_path(&parts.uri)) {
             Some(Target::Pool(pool)) => return self.ask(&pool, &parts, body, style, visitor).await,
             // In a box, because every request would otherwise need room for this future.
             Some(Target::Files(files)) => Box::pin(files.serve(&parts)).await.unwrap_or_else(unserved),
-            None => unserved(Trouble::NoRoute),
+            None => unserved(ProxyError::NoRoute),
         };
         response.map(Recorded::not)
     }
@@ -164,8 +164,8 @@ impl Proxy {
         if refusal.is_some() || self.kind == Kind::Node {
             return refusal;
         }
-        let trouble = target::normalize(parts, &self.routes).err()?;
-        Some(answer(trouble, self.kind, style))
+        let error = target::normalize(parts, &self.routes).err()?;
+        Some(answer(error, self.kind, style))
     }
 
     /// Answers a request from the cache, or with the response of one of the pool's backends.
@@ -203,15 +203,15 @@ impl Proxy {
                     None => response.map(Recorded::not),
                 }
             }
-            Err(trouble) => {
+            Err(error) => {
                 if let Some(slot) = slot {
-                    slot.failed(trouble);
+                    slot.failed(error);
                 }
-                pool.totals.count(trouble, is_read_only(parts));
+                pool.totals.count(error, is_read_only(parts));
                 if self.kind == Kind::Node && headers::is_event_source(parts) {
-                    answer_event_source(trouble).map(Recorded::not)
+                    answer_event_source(error).map(Recorded::not)
                 } else {
-                    answer(trouble, self.kind, style).map(Recorded::not)
+                    answer(error, self.kind, style).map(Recorded::not)
                 }
             }
         };

@@ -6,7 +6,7 @@ use http::header::HOST;
 use http::request::Parts;
 use http::{Method, Uri, Version};
 
-use crate::answer::Trouble;
+use crate::answer::ProxyError;
 use crate::request_path::{self, Ambiguous};
 use crate::routes::{Routes, Target};
 
@@ -22,23 +22,23 @@ pub(super) fn routed_path(uri: &Uri) -> &str {
 ///
 /// # Errors
 /// If the target is invalid, or if a backend could take it for another one.
-pub(super) fn normalize(request: &mut Parts, routes: &Routes) -> Result<(), Trouble> {
+pub(super) fn normalize(request: &mut Parts, routes: &Routes) -> Result<(), ProxyError> {
     let uri = &request.uri;
     if !has_valid_host(request) {
-        return Err(Trouble::BadTarget);
+        return Err(ProxyError::BadTarget);
     }
     if !uri.path().starts_with('/') {
         let is_for_site = request.method == Method::OPTIONS && uri.path() == "*";
-        return is_for_site.then_some(()).ok_or(Trouble::BadTarget);
+        return is_for_site.then_some(()).ok_or(ProxyError::BadTarget);
     }
     let path = request_path::normalize(uri.path(), |path| routes.find(path).map(Identity));
-    let path = path.map_err(|Ambiguous| Trouble::AmbiguousPath)?;
+    let path = path.map_err(|Ambiguous| ProxyError::AmbiguousPath)?;
     // `http://host?query` has an empty path, which `Uri::path` shows as a slash.
     let has_slash = uri
         .path_and_query()
         .is_some_and(|it| it.as_str().starts_with('/'));
     if path != uri.path() || !has_slash {
-        request.uri = with_path(uri, &path).ok_or(Trouble::BadTarget)?;
+        request.uri = with_path(uri, &path).ok_or(ProxyError::BadTarget)?;
     }
     Ok(())
 }

@@ -82,10 +82,10 @@ def of_rest_api() -> Iterator[Entry]:
 
 
 def of_balancer() -> Iterator[Entry]:
-    source = rust.containing("loadbalancer", "enum Trouble ")
-    arms = list(re.finditer(r"\(Trouble::(\w+), (?:Kind::(\w+)|_)\) =>\s*\{?\s*row\(", source.text))
-    if len(arms) != len(re.findall(r"Trouble::\w+.*=>", source.text)):
-        raise Mismatch(f"{source.path}: cannot read all arms for Trouble")
+    source = rust.containing("loadbalancer", "enum ProxyError ")
+    arms = list(re.finditer(r"\(ProxyError::(\w+), (?:Kind::(\w+)|_)\) =>\s*\{?\s*row\(", source.text))
+    if len(arms) != len(re.findall(r"ProxyError::\w+.*=>", source.text)):
+        raise Mismatch(f"{source.path}: cannot read all arms for ProxyError")
     for arm in arms:
         http, code, outcome, message = rust.items(source.text, arm.end())
         cells = [markdown.text(source.string(message)), grpc_code(code), status(http), source.string(outcome).replace("_", " ")]
