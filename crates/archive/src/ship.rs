@@ -373,7 +373,7 @@ fn may_join(cluster: &impl Cluster, own: &Header, other: &Timeline) -> bool {
 }
 
 /// Whether a primary with this first header has founded the history of a timeline for a second time. That happens if all its disks are
-/// put back to before it had a charter: they have the ID of the history, but lack what was written under it.
+/// put back to before it had a cluster configuration: they have the ID of the history, but lack what was written under it.
 fn is_founded_again(own: &Header, other: &Timeline) -> bool {
     let (Some(writer), Some(history)) = (&own.writer, other.lineage()) else {
         return false;

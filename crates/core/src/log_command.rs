@@ -32,18 +32,18 @@ pub enum LogCommand<'a> {
         /// The revision's author.
         authors: Vec<Authorship>,
     },
-    /// A change of the cluster's charter. The node keeps that beside its members, so only the command inside reaches a store.
+    /// A change of the cluster's configuration. The node keeps that beside its members, so only the command inside reaches a store.
     Amend(Amendment),
 }
 
-/// Replaces the charter and applies a command, unless another amendment came first.
+/// Replaces the cluster configuration and applies a command, unless another amendment came first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Amendment {
-    /// The encoded charter that it replaces; empty for none.
+    /// The encoded cluster configuration that it replaces; empty for none.
     pub expected: Bytes,
     /// The new one.
-    pub charter: Bytes,
-    /// What must not happen under any other charter, such as a fence.
+    pub cluster_config: Bytes,
+    /// What must not happen under any other cluster configuration, such as a fence.
     pub command: Option<Command>,
 }
 

@@ -32,7 +32,7 @@ use crate::{
         identity::Identity,
         last_start::{Advertised, LastStart},
     },
-    format::types::{Ballot, Charter, RaftPoint},
+    format::types::{Ballot, ClusterConfig, RaftPoint},
 };
 
 /// A file with lines `NAME = ENCODED`, which are compared with samples.
@@ -381,10 +381,10 @@ fn json_of_changes() {
 }
 
 #[test]
-fn charters_and_large_copies() {
+fn cluster_configs_and_large_copies() {
     let mut golden = Golden::new("charter.txt", include_str!("golden/charter.txt"));
     let parent = Lineage::founded(3, 1);
-    let charter = Charter {
+    let cluster_config = ClusterConfig {
         serial: 4,
         incarnation: u64::MAX,
         history: Some(Lineage::founded(5, 90).forked_from(Some(&parent), 80, true)),
@@ -396,8 +396,8 @@ fn charters_and_large_copies() {
         is_forcing: true,
         disputed: None,
     };
-    golden.json("Charter", &charter);
-    let charter = Bytes::from_static(br#"{"serial":1}"#);
+    golden.json("Charter", &cluster_config);
+    let cluster_config = Bytes::from_static(br#"{"serial":1}"#);
     for (name, membership) in [
         ("RaftPoint", samples::membership()),
         ("RaftPoint later", samples::later_membership()),
@@ -405,7 +405,7 @@ fn charters_and_large_copies() {
         golden.frame(
             name,
             &RaftPoint {
-                charter: charter.clone(),
+                cluster_config: cluster_config.clone(),
                 ..samples::point(membership)
             },
         );
@@ -452,7 +452,7 @@ fn charters_and_large_copies() {
             "Amend",
             LogCommand::Amend(Amendment {
                 expected: Bytes::new(),
-                charter,
+                cluster_config,
                 command,
             }),
         ),

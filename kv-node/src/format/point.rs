@@ -21,22 +21,22 @@ struct PointForm<M> {
 impl<M: Form<Member>> Form<RaftPoint> for PointForm<M> {
     fn of(point: &RaftPoint) -> Option<PointForm<M>> {
         point
-            .charter
+            .cluster_config
             .is_empty()
-            .then(|| PointForm::without_charter(point))?
+            .then(|| PointForm::without_cluster_config(point))?
     }
 
     fn value(self) -> Result<RaftPoint, FormatError> {
         Ok(RaftPoint {
             last_applied: self.last_applied.value()?,
             membership: self.membership.value()?,
-            charter: Bytes::new(),
+            cluster_config: Bytes::new(),
         })
     }
 }
 
 impl<M: Form<Member>> PointForm<M> {
-    fn without_charter(point: &RaftPoint) -> Option<PointForm<M>> {
+    fn without_cluster_config(point: &RaftPoint) -> Option<PointForm<M>> {
         Some(PointForm {
             last_applied: Form::of(&point.last_applied)?,
             membership: Form::of(&point.membership)?,
@@ -44,24 +44,24 @@ impl<M: Form<Member>> PointForm<M> {
     }
 }
 
-/// An applied point with a charter. Written only under [`super::protocol::Feature::Charter`].
+/// An applied point with a cluster configuration. Written only under [`super::protocol::Feature::ClusterConfig`].
 #[derive(Serialize, Deserialize)]
-struct CharteredForm<M> {
+struct PointWithConfigForm<M> {
     point: PointForm<M>,
-    charter: Bytes,
+    cluster_config: Bytes,
 }
 
-impl<M: Form<Member>> Form<RaftPoint> for CharteredForm<M> {
-    fn of(point: &RaftPoint) -> Option<CharteredForm<M>> {
-        Some(CharteredForm {
-            point: PointForm::without_charter(point)?,
-            charter: point.charter.clone(),
+impl<M: Form<Member>> Form<RaftPoint> for PointWithConfigForm<M> {
+    fn of(point: &RaftPoint) -> Option<PointWithConfigForm<M>> {
+        Some(PointWithConfigForm {
+            point: PointForm::without_cluster_config(point)?,
+            cluster_config: point.cluster_config.clone(),
         })
     }
 
     fn value(self) -> Result<RaftPoint, FormatError> {
         Ok(RaftPoint {
-            charter: self.charter,
+            cluster_config: self.cluster_config,
             ..self.point.value()?
         })
     }
@@ -70,11 +70,11 @@ impl<M: Form<Member>> Form<RaftPoint> for CharteredForm<M> {
 versions!(RaftPoint {
     1 => PointForm<MemberV1>,
     2 => PointForm<MemberV2>,
-    3 => CharteredForm<MemberV1>,
-    4 => CharteredForm<MemberV2>,
+    3 => PointWithConfigForm<MemberV1>,
+    4 => PointWithConfigForm<MemberV2>,
 });
 
-/// Encodes the points of successive batches. They differ only in their first field, unless the members or the charter have changed.
+/// Encodes the points of successive batches. They differ only in their first field, unless the members or the cluster configuration have changed.
 #[derive(Default)]
 pub(crate) struct PointEncoder(Option<Template>);
 
@@ -89,7 +89,7 @@ impl PointEncoder {
     /// Encodes a point, with the same result as [`super::encode`].
     pub(crate) fn encode(&mut self, point: &RaftPoint) -> Result<Bytes, FormatError> {
         let fits = |known: &Template| {
-            known.point.membership == point.membership && known.point.charter == point.charter
+            known.point.membership == point.membership && known.point.cluster_config == point.cluster_config
         };
         let template = match &mut self.0 {
             Some(known) if fits(known) => known,
@@ -162,10 +162,10 @@ mod tests {
     fn a_point_has_the_same_bytes_after_any_other() {
         let mut points = vec![RaftPoint::default()];
         for membership in [samples::membership(), samples::later_membership()] {
-            for (charter, index) in [("", 0), ("", u64::MAX), ("a", 251), ("b", 70_000)] {
+            for (cluster_config, index) in [("", 0), ("", u64::MAX), ("a", 251), ("b", 70_000)] {
                 points.push(RaftPoint {
                     last_applied: Some(LogId::new_term_index(3, index)),
-                    charter: charter.into(),
+                    cluster_config: cluster_config.into(),
                     ..samples::point(membership.clone())
                 });
             }

@@ -19,8 +19,8 @@ pub(crate) enum Feature {
     Rewrites,
     /// Copies with their authors, fencing and promotion.
     Standby,
-    /// The cluster's charter, and copies of revisions of any size.
-    Charter,
+    /// The cluster's configuration, and copies of revisions of any size.
+    ClusterConfig,
 }
 
 impl Feature {
@@ -28,7 +28,7 @@ impl Feature {
     pub(crate) const fn since(self) -> u32 {
         match self {
             Feature::RenewalsInMemory | Feature::StoreFormat4 | Feature::Rewrites | Feature::Standby => 2,
-            Feature::Charter => 3,
+            Feature::ClusterConfig => 3,
         }
     }
 
@@ -37,7 +37,7 @@ impl Feature {
         match command {
             LogCommand::Plain(_) | LogCommand::Write { .. } => None,
             LogCommand::Copy { .. } => Some(Feature::Standby),
-            LogCommand::CopyLarge { .. } | LogCommand::Amend(_) => Some(Feature::Charter),
+            LogCommand::CopyLarge { .. } | LogCommand::Amend(_) => Some(Feature::ClusterConfig),
         }
     }
 }

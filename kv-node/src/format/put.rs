@@ -7,7 +7,7 @@ use kv_core::{
 };
 use serde::Deserialize;
 
-use super::{FormatError, Record, frame, types::Charter};
+use super::{FormatError, Record, frame, types::ClusterConfig};
 
 /// The number of [`Command::As`], with which its encoding begins.
 const AS: u8 = 5;
@@ -128,11 +128,11 @@ pub(crate) fn decode_command(frame: &Bytes) -> Result<LogCommand<'_>, FormatErro
             return Ok(LogCommand::CopyLarge { revision, authors });
         }
         (AMENDMENT, _) => {
-            let (expected, charter, command): (_, Bytes, _) = frame::read(body)?;
-            Charter::decode(&charter)?;
+            let (expected, cluster_config, command): (_, Bytes, _) = frame::read(body)?;
+            ClusterConfig::decode(&cluster_config)?;
             return Ok(LogCommand::Amend(Amendment {
                 expected,
-                charter,
+                cluster_config,
                 command,
             }));
         }
@@ -167,9 +167,9 @@ pub(crate) fn encode_command(logged: &LogCommand<'_>) -> Result<Bytes, FormatErr
         LogCommand::CopyLarge { revision, authors } => frame::seal(LARGE_COPY, &(authors, revision)),
         LogCommand::Amend(Amendment {
             expected,
-            charter,
+            cluster_config,
             command,
-        }) => frame::seal(AMENDMENT, &(expected, charter, command)),
+        }) => frame::seal(AMENDMENT, &(expected, cluster_config, command)),
     }
 }
 

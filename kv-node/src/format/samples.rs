@@ -477,7 +477,7 @@ pub(crate) fn later_membership() -> Membership<u64, Member> {
 /// The applied point of a store.
 pub(crate) fn point(membership: Membership<u64, Member>) -> RaftPoint {
     RaftPoint {
-        charter: bytes::Bytes::new(),
+        cluster_config: bytes::Bytes::new(),
         last_applied: Some(LOG_ID()),
         membership: StoredMembership::new(Some(LogId::new_term_index(2, 5)), membership),
     }

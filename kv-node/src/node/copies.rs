@@ -99,7 +99,7 @@ impl Node {
     pub fn copies(&self) -> Copies {
         let mut copies = self.inner.copies.lock().clone();
         copies.history = self
-            .charter()
+            .cluster_config()
             .history
             .as_ref()
             .map(|history| format!("{:x}", history.id));

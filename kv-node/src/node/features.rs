@@ -27,8 +27,10 @@ impl Node {
             Feature::Standby => {
                 kv_store::internals::format(self.store()) >= 4 && releases.responding_have(feature)
             }
-            // An existing charter proves that all members had the feature, so a member that is down does not block amendments.
-            Feature::Charter => self.inner.charter.borrow().serial > 0 || releases.all_have(feature),
+            // An existing cluster configuration proves that all members had the feature, so a member that is down does not block amendments.
+            Feature::ClusterConfig => {
+                self.inner.cluster_config.borrow().serial > 0 || releases.all_have(feature)
+            }
             _ => releases.all_have(feature),
         }
     }

@@ -7,7 +7,7 @@
 //! | this one | [`Node`] |
 //! | `maintenance` | compaction, backups, alarms, comparing members |
 //! | `archiver`, `replication` | the archive; following another cluster as a standby, and taking over |
-//! | `charter`, `copies` | shared by the archiver and replication: the lineage, options and change stream |
+//! | `cluster_config`, `copies` | shared by the archiver and replication: the lineage, options and change stream |
 //! | `env`, `faults` | the disk, network and clocks that a node is given, and how the demo breaks them |
 
 use std::{
@@ -28,7 +28,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub(crate) mod archiver;
-pub(crate) mod charter;
+pub(crate) mod cluster_config;
 pub(crate) mod copies;
 pub(crate) mod env;
 #[cfg(feature = "faults")]
@@ -59,7 +59,7 @@ use crate::{
         write::propose::Proposer,
     },
     data_dir::{last_error::LastError, quota::Space},
-    format::types::AppliedCharter,
+    format::types::AppliedClusterConfig,
     runtime::shared::Shared,
     security::auth::Authenticator,
     telemetry::{audit::Audit, instruments::Instruments},
@@ -132,7 +132,7 @@ pub(crate) struct NodeInner {
     pub(crate) copies: copies::Reports,
     /// What the cluster is a standby of, according to the locally applied state.
     pub(crate) source: watch::Receiver<Option<Source>>,
-    pub(crate) charter: watch::Receiver<AppliedCharter>,
+    pub(crate) cluster_config: watch::Receiver<AppliedClusterConfig>,
     /// The backup or archive position from which the data directory was restored.
     pub(crate) restored: Option<Parent>,
     /// When this node was last known to lead, if it has an archive.

@@ -23,7 +23,7 @@ fn founder(incarnation: u64, id: u64, since: i64) -> Option<Writer> {
 }
 
 impl World {
-    /// A cluster has got its charter at [`IMAGE`], and has archived everything up to [`LOST_END`].
+    /// A cluster has got its configuration at [`IMAGE`], and has archived everything up to [`LOST_END`].
     async fn with_history() -> World {
         let mut world = World::new(0);
         world.put_keys(3);

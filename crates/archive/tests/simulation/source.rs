@@ -24,7 +24,7 @@ pub(crate) struct Source {
     pub(crate) store: Store,
     pub(crate) now_ms: u64,
     pub(crate) moments: BTreeMap<i64, Moment>,
-    /// Its identity, if it has a charter.
+    /// Its identity, if it has a cluster configuration.
     pub(crate) writer: Option<Writer>,
     /// How much is read at a time.
     bytes_max: usize,

@@ -80,7 +80,7 @@ async fn changes(
 /// The history is read last, so that it is at least as new as the answer.
 fn with_history(node: &Node, answer: impl IntoResponse) -> Response {
     let json = node
-        .charter()
+        .cluster_config()
         .history
         .as_ref()
         .map(|history| serde_json::json!(history).to_string());
@@ -150,13 +150,13 @@ async fn propose(session: &Session, change: StandbyChange, tenure: Option<Tenure
         return session.propose(command).await.map(drop);
     }
     session.barrier().await?;
-    let charter = session.node().charter();
+    let cluster_config = session.node().cluster_config();
     planted!("stale-fence-obeyed" => let tenure = None);
-    if tenure.is_some_and(|tenure| charter.history.as_ref().map(Lineage::tenure) != Some(tenure)) {
+    if tenure.is_some_and(|tenure| cluster_config.history.as_ref().map(Lineage::tenure) != Some(tenure)) {
         return Err(kv_core::Error::from(StandbyError::OtherCutover).into());
     }
-    match charter.serial {
+    match cluster_config.serial {
         0 => session.propose(command).await.map(drop),
-        _ => session.fence(&charter, command).await,
+        _ => session.fence(&cluster_config, command).await,
     }
 }

@@ -35,7 +35,7 @@ use crate::{
         large_responses::{admission::Claim, returned},
     },
     consensus::read_index::ReadBarrierError,
-    format::types::{AppliedCharter, ProposeError},
+    format::types::{AppliedClusterConfig, ProposeError},
     security::auth::Source,
     telemetry::instruments::Meter,
 };
@@ -467,8 +467,12 @@ impl Session {
         written
     }
 
-    /// Proposes a fence that fails if the charter has changed.
-    pub(in crate::api) async fn fence(&self, seen: &AppliedCharter, fence: Command) -> Result<(), ApiError> {
+    /// Proposes a fence that fails if the cluster configuration has changed.
+    pub(in crate::api) async fn fence(
+        &self,
+        seen: &AppliedClusterConfig,
+        fence: Command,
+    ) -> Result<(), ApiError> {
         let node = self.node();
         let fence = node.sent(fence.clone(), self.writer(&fence).await?, self.from.to_address());
         let pending = self.account().write(None, &fence);

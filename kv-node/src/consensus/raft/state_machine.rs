@@ -27,7 +27,7 @@ use crate::{
         entry::{from_wal, position},
         point::PointEncoder,
         types::{
-            Admission, AppliedCharter, EntryOutcome, LogId, RaftPoint, SnapshotMeta, StoredMembership,
+            Admission, AppliedClusterConfig, EntryOutcome, LogId, RaftPoint, SnapshotMeta, StoredMembership,
             TypeConfig,
         },
     },
@@ -76,7 +76,7 @@ pub(crate) struct StateMachine {
     encoder: PointEncoder,
     applied: Arc<watch::Sender<Option<u64>>>,
     source: watch::Sender<Option<Source>>,
-    charter: watch::Sender<AppliedCharter>,
+    cluster_config: watch::Sender<AppliedClusterConfig>,
     clock: ClusterClock,
     leases: Counts,
     operations: &'static Operations,
@@ -109,7 +109,7 @@ impl StateMachine {
             wal,
             store,
             hub,
-            charter: watch::Sender::new(AppliedCharter::of(point.charter.clone())?),
+            cluster_config: watch::Sender::new(AppliedClusterConfig::of(point.cluster_config.clone())?),
             point,
             encoder: PointEncoder::default(),
             applied,
@@ -133,23 +133,29 @@ impl StateMachine {
         self.source.subscribe()
     }
 
-    /// Follows the charter.
-    pub(crate) fn charter(&self) -> watch::Receiver<AppliedCharter> {
-        self.charter.subscribe()
+    /// Follows the cluster configuration.
+    pub(crate) fn cluster_config(&self) -> watch::Receiver<AppliedClusterConfig> {
+        self.cluster_config.subscribe()
     }
 
-    /// Called before the store changes, so that whoever has read changes finds the charter under which they were made.
-    fn set_charter(&self, bytes: &bytes::Bytes) -> Result<(), format::FormatError> {
-        if self.charter.borrow().bytes != *bytes {
-            self.charter.send_replace(AppliedCharter::of(bytes.clone())?);
+    /// Called before the store changes, so that whoever has read changes finds the cluster configuration under which they were made.
+    fn set_cluster_config(&self, bytes: &bytes::Bytes) -> Result<(), format::FormatError> {
+        if self.cluster_config.borrow().bytes != *bytes {
+            self.cluster_config
+                .send_replace(AppliedClusterConfig::of(bytes.clone())?);
             self.set_lineage();
         }
         Ok(())
     }
 
     fn set_lineage(&self) {
-        let lineage = self.charter.borrow().history.as_ref().map(|lineage| lineage.id);
-        self.history.note_charter(lineage);
+        let lineage = self
+            .cluster_config
+            .borrow()
+            .history
+            .as_ref()
+            .map(|lineage| lineage.id);
+        self.history.note_cluster_config(lineage);
     }
 
     fn set_source(&self) {
@@ -244,7 +250,7 @@ impl StateMachine {
         let last = self.point.last_applied.map_or(0, |id| id.index);
         self.instruments.reached(Stage::Committed, last);
         if is_amended {
-            self.set_charter(&self.point.charter)?;
+            self.set_cluster_config(&self.point.cluster_config)?;
         }
         let kv_store::Applied { outcomes, records } = self.store_batch(&entries).await?;
         assert_eq!(
@@ -421,7 +427,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let applied = self.point.last_applied.as_ref().map(position);
             self.history.note_snapshot(applied, position(last))?;
         }
-        self.set_charter(&RaftPoint::decode(&prepared.header().raft)?.charter)?;
+        self.set_cluster_config(&RaftPoint::decode(&prepared.header().raft)?.cluster_config)?;
         block_in_place(|| self.store.install(*prepared)).map_err(io::Error::other)?;
         self.hub.replaced(self.store.revision());
         let point = RaftPoint::of(&self.store)?;

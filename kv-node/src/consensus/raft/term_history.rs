@@ -53,8 +53,8 @@ struct State {
     /// `None` until the log is open.
     node_id: Option<u64>,
     log: LogSummary,
-    /// The lineage ID in the cluster's charter. It takes precedence, because a promotion or a standby's source can change it.
-    chartered: Option<u64>,
+    /// The lineage ID in the cluster's configuration. It takes precedence, because a promotion or a standby's source can change it.
+    configured_lineage: Option<u64>,
     /// The last entry that Raft has applied or called committed. `log` can know of later ones from before the start.
     irrevocable: Option<u64>,
     vote: Option<Vote>,
@@ -68,7 +68,7 @@ struct State {
 impl State {
     fn summary(&self) -> LogSummary {
         LogSummary {
-            lineage: self.chartered.or(self.log.lineage),
+            lineage: self.configured_lineage.or(self.log.lineage),
             ..self.log.clone()
         }
     }
@@ -118,7 +118,7 @@ impl TermHistory {
     /// The ID of the cluster's history. `None` until this node has had a leader that runs release 0.1.4 or later.
     pub(crate) fn lineage(&self) -> Option<u64> {
         let state = self.0.state.lock();
-        state.chartered.or(state.log.lineage)
+        state.configured_lineage.or(state.log.lineage)
     }
 
     /// The summary that describes this node's log for the whole of a term that it leads. `None` if its term is over.
@@ -255,7 +255,7 @@ impl TermHistory {
                     id,
                     ..TermRecord::at(term, index)
                 });
-                if let Some((id, lineage)) = id.zip(state.chartered.or(state.log.lineage)) {
+                if let Some((id, lineage)) = id.zip(state.configured_lineage.or(state.log.lineage)) {
                     entry::set_term_start(appended, TermStart { id, lineage });
                 }
             }
@@ -321,10 +321,10 @@ impl TermHistory {
         }
     }
 
-    /// Notes the lineage ID in the applied charter.
-    pub(crate) fn note_charter(&self, lineage: Option<u64>) {
+    /// Notes the lineage ID in the applied cluster configuration.
+    pub(crate) fn note_cluster_config(&self, lineage: Option<u64>) {
         let mut state = self.0.state.lock();
-        if std::mem::replace(&mut state.chartered, lineage) != lineage {
+        if std::mem::replace(&mut state.configured_lineage, lineage) != lineage {
             self.0.unsaved.notify_one();
         }
     }

@@ -8,7 +8,7 @@ use kv_core::{Command, Outcome};
 
 mod attempt;
 mod ballot;
-mod charter;
+mod cluster_config;
 pub(crate) mod log_summary;
 mod member;
 mod point;
@@ -16,7 +16,7 @@ mod point;
 use crate::format::{self, FormatError};
 pub use attempt::{Attempt, ProposeError};
 pub(crate) use ballot::Ballot;
-pub(crate) use charter::{AppliedCharter, Charter};
+pub(crate) use cluster_config::{AppliedClusterConfig, ClusterConfig};
 pub(crate) use log_summary::{LogSummary, TermRecord};
 pub use member::Member;
 pub(crate) use member::MemberRole;

@@ -14,8 +14,8 @@ pub(crate) struct RaftPoint {
     pub last_applied: Option<LogId>,
     /// The last applied membership.
     pub membership: StoredMembership,
-    /// The encoded [`super::Charter`]; empty if there is none. It is written with every batch, and rarely changes.
-    pub charter: Bytes,
+    /// The encoded [`super::ClusterConfig`]; empty if there is none. It is written with every batch, and rarely changes.
+    pub cluster_config: Bytes,
 }
 
 /// How a committed command is handled.
@@ -49,10 +49,10 @@ impl RaftPoint {
         let LogCommand::Amend(amendment) = logged else {
             return Admission::Apply(logged);
         };
-        if amendment.expected != self.charter {
+        if amendment.expected != self.cluster_config {
             return Admission::Done(Err(StandbyError::OtherCutover.into()));
         }
-        self.charter = amendment.charter;
+        self.cluster_config = amendment.cluster_config;
         amendment
             .command
             .map_or(Admission::Done(Ok(Response::Standby)), |command| {

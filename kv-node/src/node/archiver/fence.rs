@@ -72,22 +72,23 @@ impl Archiver<'_> {
     ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let node = self.node;
         let fence = self.read_fence(timeline).await?;
-        let charter = node.charter();
+        let cluster_config = node.cluster_config();
         let (revision, source) = node
             .store()
             .with_state(|state| (state.revision(), state.source().copied()));
         let head = self.head().filter(|head| head.timeline == timeline);
-        let fence = fence.filter(|fence| applies(*fence, charter.history.as_ref(), head.as_ref(), revision));
+        let fence =
+            fence.filter(|fence| applies(*fence, cluster_config.history.as_ref(), head.as_ref(), revision));
         let epoch = Epoch::of(revision);
         if let Some(fence) = fence.and_then(|fence| fence.successor.fence(revision, source)) {
-            node.fence_self(self.term, &charter, fence).await?;
+            node.fence_self(self.term, &cluster_config, fence).await?;
             tracing::warn!(
                 successor = format!("{:x}", fence.cluster_id),
                 "another cluster is taking over: this one rejects writes from now on"
             );
         } else if source.is_none() && *replaced != Some((timeline, epoch)) {
             self.archive
-                .replace_ancestors(node.identity().cluster_id, charter.history.as_ref(), epoch)
+                .replace_ancestors(node.identity().cluster_id, cluster_config.history.as_ref(), epoch)
                 .await?;
             *replaced = Some((timeline, epoch));
         }

@@ -6,7 +6,7 @@
 //! | module | contents |
 //! | --- | --- |
 //! | this one | the loop that ships segments; the report |
-//! | `policy` | reconciles the leader's flags with the cluster's charter |
+//! | `policy` | reconciles the leader's flags with the cluster's configuration |
 //! | `source` | supplies changes to the shipper; the final upload at shutdown |
 //! | `upkeep` | audits and full backups; merging and retention |
 //! | `fence` | stops the writes of the cluster when another one takes over |
@@ -186,16 +186,17 @@ impl Archiver<'_> {
         if is_idle || node.awaits_source() || node.is_seeding() {
             return Ok(Shipped::Nothing);
         }
-        let not_applied = |error: super::charter::NotApplied| ArchiveError::Cluster(error.to_string());
+        let not_applied = |error: super::cluster_config::NotApplied| ArchiveError::Cluster(error.to_string());
         node.found_history().await.map_err(not_applied)?;
         let shipped = shipper.step(&Source::leading(node, self.options)).await?;
         if let Shipped::RolledBack(shared) = shipped {
             self.announce(format!(
                 "This cluster is missing changes that it has archived, so its disks are older copies. It begins a new lineage after revision {shared}"
             ));
-            let amendment = node.charter().amended(None, |charter| {
+            let amendment = node.cluster_config().amended(None, |cluster_config| {
                 let history = Lineage::founded(rand::random(), node.store().revision());
-                charter.history = Some(history.forked_from(charter.history.as_ref(), shared, false));
+                cluster_config.history =
+                    Some(history.forked_from(cluster_config.history.as_ref(), shared, false));
             });
             node.apply_in_term(self.term, &LogCommand::Amend(amendment))
                 .await
@@ -207,7 +208,12 @@ impl Archiver<'_> {
     fn learn(&self, shipper: &Shipper, shipped: Option<Shipped>, began: Instant) {
         let mut state = self.state.lock();
         // After a failed upload, the previous head stays valid unless the cluster has moved to another lineage.
-        let history = self.node.charter().history.as_ref().map(|history| history.id);
+        let history = self
+            .node
+            .cluster_config()
+            .history
+            .as_ref()
+            .map(|history| history.id);
         let is_own = |head: &Head| {
             head.header
                 .lineage()

@@ -57,7 +57,7 @@ impl Cluster for Source<'_> {
 
     async fn changes(&self, from: Position) -> Result<Option<Changes>, ArchiveError> {
         let changes = self.node.changes(from).await.map_err(ArchiveError::Cluster)?;
-        if lacks_key(self.options, &self.node.charter()) && !self.may_stop_encrypting() {
+        if lacks_key(self.options, &self.node.cluster_config()) && !self.may_stop_encrypting() {
             Err(ArchiveError::Key(NOT_ENCRYPTING.to_owned()))
         } else {
             Ok(changes)
@@ -65,9 +65,9 @@ impl Cluster for Source<'_> {
     }
 
     fn writer(&self) -> Option<Writer> {
-        let charter = self.node.charter();
-        let incarnation = charter.incarnation;
-        charter
+        let cluster_config = self.node.cluster_config();
+        let incarnation = cluster_config.incarnation;
+        cluster_config
             .history
             .clone()
             .map(|lineage| Writer { incarnation, lineage })
@@ -75,7 +75,7 @@ impl Cluster for Source<'_> {
 
     fn may_stop_encrypting(&self) -> bool {
         planted!("leader-without-key-uploads" => return true);
-        self.options.stops_encrypting || self.node.charter().has_stopped_encrypting
+        self.options.stops_encrypting || self.node.cluster_config().has_stopped_encrypting
     }
 }
 

@@ -39,7 +39,7 @@ use tokio::{
 use crate::{
     format::{
         self, FormatError,
-        types::{Charter, LogId, Member, RaftPoint, StoredMembership},
+        types::{ClusterConfig, LogId, Member, RaftPoint, StoredMembership},
     },
     node::Node,
     telemetry::metrics,
@@ -79,7 +79,7 @@ pub(crate) async fn stream_at(
     stream_with(store, None, unread_max).await
 }
 
-/// Like [`stream_at`] for the store of a node. The backup has the lineage ID even if the cluster has no charter.
+/// Like [`stream_at`] for the store of a node. The backup has the lineage ID even if the cluster has no configuration.
 pub(crate) async fn stream_of(
     node: &Node,
 ) -> (
@@ -159,9 +159,9 @@ fn write_view(
         applied,
         metadata: view.metadata().to_vec(),
     };
-    let history = Charter::decode(&point.charter)
+    let history = ClusterConfig::decode(&point.cluster_config)
         .ok()
-        .and_then(|charter| charter.history);
+        .and_then(|cluster_config| cluster_config.history);
     let source = state.metadata.iter().find_map(|entry| match entry {
         MetadataEntry::Source(source) => Some(*source),
         _ => None,
@@ -339,7 +339,7 @@ impl Backup {
         let point = RaftPoint {
             last_applied: Some(first),
             membership: StoredMembership::new(Some(first), membership),
-            charter: Bytes::new(),
+            cluster_config: Bytes::new(),
         };
         let point = AppliedPoint {
             index: 0,

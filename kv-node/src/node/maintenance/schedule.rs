@@ -189,11 +189,11 @@ impl Scheduled {
 
     /// Saves a backup if one is due.
     async fn back_up_if_due(&self) -> Result<(), ScheduleError> {
-        // A new leader may not have applied the charter yet.
+        // A new leader may not have applied the cluster configuration yet.
         if self.node.since_start(self.deadline()).await.is_err() {
             return Ok(());
         }
-        if lacks_key(&self.options, &self.node.charter()) {
+        if lacks_key(&self.options, &self.node.cluster_config()) {
             return Err(ArchiveError::Key(NOT_ENCRYPTING.to_owned()).into());
         }
         let files = &self.files().ok_or(ScheduleError::NoLineage)?;

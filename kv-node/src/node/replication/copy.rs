@@ -9,7 +9,7 @@ use super::error::ReplicationError;
 use crate::{
     node::{
         Node,
-        charter::{NotApplied, own},
+        cluster_config::{NotApplied, own},
     },
     runtime::blocking::block_in_place,
 };

@@ -92,7 +92,7 @@ impl Driver<'_> {
                 state.is_unused(),
             )
         });
-        let charter = node.charter();
+        let cluster_config = node.cluster_config();
         let kind = |upstream: &Upstream| match upstream {
             Upstream::Cluster(..) => SourceKind::Cluster,
             Upstream::Archive(_) => SourceKind::Archive,
@@ -105,10 +105,12 @@ impl Driver<'_> {
             is_unused,
             source: self.upstream.map(kind),
             is_migrating: self.upstream.is_none()
-                && !charter.has_followed
+                && !cluster_config.has_followed
                 && source.is_some_and(|source| !source.is_fenced()),
-            has_fallback: charter.fallback.is_some_and(|fallback| fallback >= compacted),
-            is_forcing: charter.is_forcing,
+            has_fallback: cluster_config
+                .fallback
+                .is_some_and(|fallback| fallback >= compacted),
+            is_forcing: cluster_config.is_forcing,
         }
     }
 

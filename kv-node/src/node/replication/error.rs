@@ -2,7 +2,7 @@
 
 use kv_archive::ArchiveError;
 
-use crate::node::charter::NotApplied;
+use crate::node::cluster_config::NotApplied;
 
 /// Why a replication step has failed. The messages appear in the status.
 #[derive(Debug, thiserror::Error)]

@@ -86,7 +86,11 @@ impl<'a> Replicator<'a> {
         if expects_timeline {
             cursor.expect_timeline();
         }
-        let own = node.charter().history.clone().filter(|_| !self.is_unused());
+        let own = node
+            .cluster_config()
+            .history
+            .clone()
+            .filter(|_| !self.is_unused());
         let wanted = Wanted {
             cluster_id,
             history: own.as_ref(),
@@ -168,7 +172,7 @@ impl<'a> Replicator<'a> {
 
     /// Whether a source with this lineage is known to have different writes than this cluster under the same lineage ID.
     fn is_disputed(&self, theirs: Option<&Lineage>) -> bool {
-        theirs.is_some_and(|theirs| self.leader.node.charter().disputed == Some(theirs.id))
+        theirs.is_some_and(|theirs| self.leader.node.cluster_config().disputed == Some(theirs.id))
     }
 
     /// Remembers that a source contradicts this cluster under the same ID, and fails until the source proves the opposite.
@@ -178,7 +182,7 @@ impl<'a> Replicator<'a> {
         theirs: Option<&Lineage>,
     ) -> Result<(), ReplicationError> {
         let Leader { node, term, .. } = self.leader;
-        let seen = node.charter();
+        let seen = node.cluster_config();
         let shared = theirs
             .zip(seen.history.as_ref())
             .and_then(|(theirs, own)| (theirs.id == own.id).then_some(own.id));
@@ -188,7 +192,7 @@ impl<'a> Replicator<'a> {
             Evidence::Lacking => seen.disputed,
         };
         if disputed != seen.disputed {
-            let amendment = seen.amended(None, |charter| charter.disputed = disputed);
+            let amendment = seen.amended(None, |cluster_config| cluster_config.disputed = disputed);
             node.apply_in_term(term, &LogCommand::Amend(amendment)).await?;
         }
         if self.is_disputed(theirs) {
@@ -227,16 +231,16 @@ impl<'a> Replicator<'a> {
     /// has taken over.
     async fn join(&self, role: Role, theirs: Option<&Lineage>) -> Result<(), ReplicationError> {
         let Leader { node, term, .. } = self.leader;
-        let seen = node.charter();
+        let seen = node.cluster_config();
         let is_news = |theirs: &&Lineage| {
             seen.history
                 .as_ref()
                 .is_none_or(|own| own.id != theirs.id || own.promotions < theirs.promotions)
         };
         let news = theirs.filter(is_news);
-        let adopt = |charter: &mut crate::format::types::Charter| {
-            charter.has_followed = true;
-            charter.history = news.cloned().or(charter.history.take());
+        let adopt = |cluster_config: &mut crate::format::types::ClusterConfig| {
+            cluster_config.has_followed = true;
+            cluster_config.history = news.cloned().or(cluster_config.history.take());
         };
         if let Role::Fenced { by, .. } = role {
             node.change_role(term, StandbyChange::redirect(Source::succeeded(by)), adopt)
@@ -357,8 +361,11 @@ impl<'a> Replicator<'a> {
         self.cursor = Cursor::default();
         self.fetched = None;
         let Leader { node, term, .. } = self.leader;
-        let charter = node.charter();
-        let own = (Epoch::of(node.store().revision()), charter.history.as_ref());
+        let cluster_config = node.cluster_config();
+        let own = (
+            Epoch::of(node.store().revision()),
+            cluster_config.history.as_ref(),
+        );
         let client = match self.upstream {
             Upstream::Archive(archive) => {
                 if !self.has_replaced {
@@ -388,7 +395,7 @@ impl<'a> Replicator<'a> {
             .await
         } else if supersedes(other, own) {
             let fence = Source::diverged(self.upstream.cluster_id().await?);
-            Ok(node.fence_self(term, &charter, fence).await?)
+            Ok(node.fence_self(term, &cluster_config, fence).await?)
         } else if node.is_standby() {
             // The other cluster has just taken over.
             Ok(())
@@ -414,7 +421,7 @@ fn supersedes(
 fn is_same_history(own: Option<&Lineage>, theirs: Option<&Lineage>, evidence: Evidence) -> bool {
     match (own, theirs, evidence) {
         (_, _, Evidence::Contradicts) => false,
-        // A cluster whose disks were put back to before its charter records the same ID again, at another revision.
+        // A cluster whose disks were put back to before its configuration records the same ID again, at another revision.
         (Some(own), Some(theirs), _) if own.id == theirs.id => own.since == theirs.since,
         (Some(_), Some(theirs), _) if !theirs.may_be_renamed() => false,
         (None, None, _) => true,

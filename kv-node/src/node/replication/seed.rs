@@ -94,20 +94,22 @@ async fn begin(leader: Leader<'_>, of: u64, until: i64) -> Result<bool, Replicat
     let node = leader.node;
     let complete = (!node.store().with_state(State::is_unused)).then(|| node.store().revision());
     let fallback = if node.is_seeding() {
-        node.charter().fallback
+        node.cluster_config().fallback
     } else {
         complete
     };
     planted!("seeding-gives-up-old-state" => let fallback = None);
     let seeding = StandbyChange::redirect(Role::Seeding { of, until }.source().expect("it is a standby"));
     match fallback {
-        None if node.charter().fallback.is_none() => leader.change(seeding).await?,
+        None if node.cluster_config().fallback.is_none() => leader.change(seeding).await?,
         _ => {
-            node.change_role(leader.term, seeding, |charter| charter.fallback = fallback)
-                .await?
+            node.change_role(leader.term, seeding, |cluster_config| {
+                cluster_config.fallback = fallback
+            })
+            .await?
         }
     }
-    Ok(node.charter().fallback.is_some())
+    Ok(node.cluster_config().fallback.is_some())
 }
 
 /// Copies a backup that has been checked.

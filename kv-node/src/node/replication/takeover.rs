@@ -26,8 +26,8 @@ impl Leader<'_> {
     pub(super) async fn promote(self) -> Result<(), ReplicationError> {
         let id = self.settle().await?;
         let revision = self.node.store().revision();
-        let next_tenure = |charter: &mut crate::format::types::Charter| {
-            if let Some(history) = &mut charter.history {
+        let next_tenure = |cluster_config: &mut crate::format::types::ClusterConfig| {
+            if let Some(history) = &mut cluster_config.history {
                 history.promotions += 1;
             }
         };
@@ -45,7 +45,7 @@ impl Leader<'_> {
         let revision = self.node.store().revision();
         let fallback = self
             .node
-            .charter()
+            .cluster_config()
             .fallback
             .filter(|_| matches!(role, Role::Seeding { .. }));
         // The cluster that has replaced a diverged one is in the next epoch.
@@ -55,11 +55,14 @@ impl Leader<'_> {
             skip.compacted = 0;
         }
         let history = Lineage::founded(rand::random(), skip.revision);
-        let fork = |charter: &mut crate::format::types::Charter| {
-            charter.history =
-                Some(history.forked_from(charter.history.as_ref(), fallback.unwrap_or(revision), true));
-            charter.fallback = fallback;
-            charter.is_forcing = true;
+        let fork = |cluster_config: &mut crate::format::types::ClusterConfig| {
+            cluster_config.history = Some(history.forked_from(
+                cluster_config.history.as_ref(),
+                fallback.unwrap_or(revision),
+                true,
+            ));
+            cluster_config.fallback = fallback;
+            cluster_config.is_forcing = true;
         };
         self.node
             .change_role(self.term, StandbyChange::Copy(skip), fork)
@@ -71,10 +74,10 @@ impl Leader<'_> {
     pub(super) async fn finish_forcing(self) -> Result<(), ReplicationError> {
         let id = self.settle().await?;
         let store = self.node.store();
-        let charter = self.node.charter();
-        if let Some(fallback) = charter
+        let cluster_config = self.node.cluster_config();
+        if let Some(fallback) = cluster_config
             .fallback
-            .filter(|at| charter.is_forcing && *at >= store.compacted())
+            .filter(|at| cluster_config.is_forcing && *at >= store.compacted())
         {
             tracing::warn!(
                 fallback,

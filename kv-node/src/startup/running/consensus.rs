@@ -82,7 +82,7 @@ impl Running {
         )
         .map_err(StorageError::from)?;
         let source = machine.source();
-        let charter = machine.charter();
+        let cluster_config = machine.cluster_config();
         let is_restored = self.local.lock().identity().restored.is_some();
         let config = raft_config(&self.settings, ids.cluster_id);
         planted!("openraft-times-elections" => let config = with_elections(config));
@@ -179,7 +179,7 @@ impl Running {
                 audit: self.audit.clone(),
                 copies: Default::default(),
                 source,
-                charter,
+                cluster_config,
                 restored: is_restored.then(|| kv_archive::internals::Parent::load(&self.settings.data_dir)),
                 led_at: Default::default(),
                 times: Default::default(),

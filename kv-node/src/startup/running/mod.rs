@@ -164,7 +164,7 @@ fn open_audit(settings: &Settings) -> Result<Option<Audit>, RunError> {
 /// Rejects `--compatible-with` if the data already has a format that the named release cannot read.
 fn check_format(settings: &Settings, store: &Store) -> Result<(), ConfigError> {
     let found = kv_store::internals::format(store);
-    let has_charter = RaftPoint::of(store).is_ok_and(|point| !point.charter.is_empty());
+    let has_cluster_config = RaftPoint::of(store).is_ok_and(|point| !point.cluster_config.is_empty());
     match &settings.compatible_with {
         Some(release) if found > settings.formats.store => Err(ConfigError::Invalid(
             "--compatible-with",
@@ -172,7 +172,7 @@ fn check_format(settings: &Settings, store: &Store) -> Result<(), ConfigError> {
                 "the store already has format {found}, which release {release} cannot open: start without the flag"
             ),
         )),
-        Some(release) if has_charter && settings.formats.protocol < Feature::Charter.since() => {
+        Some(release) if has_cluster_config && settings.formats.protocol < Feature::ClusterConfig.since() => {
             Err(ConfigError::Invalid(
                 "--compatible-with",
                 format!(

@@ -20,7 +20,7 @@ use super::{error::Error, progress::Progress};
 use crate::format::{
     self,
     entry::{from_wal, position},
-    types::{Admission, Charter, Entry, RaftPoint, StoredMembership},
+    types::{Admission, ClusterConfig, Entry, RaftPoint, StoredMembership},
 };
 use crate::node::maintenance::backup;
 
@@ -197,9 +197,9 @@ impl Attempt {
 
     /// The source of the backup. It is incomplete only if the cluster was, and not because of damage.
     pub(crate) fn origin(&self) -> Origin {
-        let history = Charter::decode(&self.point.charter)
+        let history = ClusterConfig::decode(&self.point.cluster_config)
             .ok()
-            .and_then(|charter| charter.history);
+            .and_then(|cluster_config| cluster_config.history);
         backup::origin(history.map(|history| history.id), role(self.salvage.state()))
     }
 

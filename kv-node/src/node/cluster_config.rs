@@ -1,4 +1,4 @@
-//! Reads and amends the cluster's [`Charter`].
+//! Reads and amends the cluster's [`ClusterConfig`].
 
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ use tokio::time::Instant;
 use super::{Node, ProposeError, features::NOT_UPGRADED};
 use crate::format::{
     protocol::Feature,
-    types::{AppliedCharter, Charter},
+    types::{AppliedClusterConfig, ClusterConfig},
 };
 
 /// Timeout for applying an entry. It is long because entries can be large, and no client waits for them.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Why the cluster has not applied a change of its charter or its role.
+/// Why the cluster has not applied a change of its configuration or its role.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotApplied {
     #[error("{NOT_UPGRADED}")]
@@ -38,29 +38,33 @@ impl From<ProposeError> for NotApplied {
     }
 }
 
-impl AppliedCharter {
+impl AppliedClusterConfig {
     /// A compare-and-set entry that applies `change`. It fails if another amendment is applied first.
-    pub(crate) fn amended(&self, command: Option<Command>, change: impl FnOnce(&mut Charter)) -> Amendment {
-        let mut charter = Charter::clone(self);
-        if charter.serial == 0 {
-            charter.incarnation = rand::random();
+    pub(crate) fn amended(
+        &self,
+        command: Option<Command>,
+        change: impl FnOnce(&mut ClusterConfig),
+    ) -> Amendment {
+        let mut cluster_config = ClusterConfig::clone(self);
+        if cluster_config.serial == 0 {
+            cluster_config.incarnation = rand::random();
         }
-        charter.serial += 1;
-        change(&mut charter);
+        cluster_config.serial += 1;
+        change(&mut cluster_config);
         Amendment {
             expected: self.bytes.clone(),
-            charter: charter.encode(),
+            cluster_config: cluster_config.encode(),
             command,
         }
     }
 
-    /// The entry that fences a cluster that has `role`. It fails if the cluster has been promoted since this charter.
+    /// The entry that fences a cluster that has `role`. It fails if the cluster has been promoted since this cluster configuration.
     pub(crate) fn fenced(&self, role: Role, fence: Command) -> Amendment {
-        self.amended(Some(fence), |charter| {
+        self.amended(Some(fence), |cluster_config| {
             // Clear the fields that remain from the cluster's last promotion.
             if role == Role::Primary {
-                charter.is_forcing = false;
-                charter.fallback = None;
+                cluster_config.is_forcing = false;
+                cluster_config.fallback = None;
             }
         })
     }
@@ -72,14 +76,14 @@ pub(super) fn own(change: StandbyChange) -> Command {
 }
 
 impl Node {
-    /// The locally applied charter. It is never older than the state of the store.
-    pub(crate) fn charter(&self) -> AppliedCharter {
-        self.inner.charter.borrow().clone()
+    /// The locally applied cluster configuration. It is never older than the state of the store.
+    pub(crate) fn cluster_config(&self) -> AppliedClusterConfig {
+        self.inner.cluster_config.borrow().clone()
     }
 
-    /// Whether all members understand a charter.
+    /// Whether all members understand a cluster configuration.
     pub(crate) fn may_amend(&self) -> bool {
-        self.may_use(Feature::Charter)
+        self.may_use(Feature::ClusterConfig)
     }
 
     /// Proposes an entry and waits until it is applied, if this node still leads in a term: a change of an earlier leader must not
@@ -91,16 +95,16 @@ impl Node {
         Ok(outcome.result.map(drop)?)
     }
 
-    /// Applies a standby change, atomically with a charter amendment if all members support charters.
+    /// Applies a standby change, atomically with a cluster configuration amendment if all members support cluster configurations.
     pub(super) async fn change_role(
         &self,
         term: u64,
         change: StandbyChange,
-        amend: impl FnOnce(&mut Charter),
+        amend: impl FnOnce(&mut ClusterConfig),
     ) -> Result<(), NotApplied> {
         let command = own(change);
         let logged = if self.may_amend() {
-            LogCommand::Amend(self.charter().amended(Some(command), amend))
+            LogCommand::Amend(self.cluster_config().amended(Some(command), amend))
         } else {
             LogCommand::Copy {
                 command,
@@ -110,11 +114,11 @@ impl Node {
         self.apply_in_term(term, &logged).await
     }
 
-    /// Stops the writes of this cluster, unless it has been promoted since `seen` was its charter.
+    /// Stops the writes of this cluster, unless it has been promoted since `seen` was its configuration.
     pub(super) async fn fence_self(
         &self,
         term: u64,
-        seen: &AppliedCharter,
+        seen: &AppliedClusterConfig,
         fence: Source,
     ) -> Result<(), NotApplied> {
         let command = own(StandbyChange::redirect(fence));
@@ -129,26 +133,26 @@ impl Node {
         self.apply_in_term(term, &logged).await
     }
 
-    /// Whether this cluster's data came from another cluster, as far as this node can tell without a charter.
+    /// Whether this cluster's data came from another cluster, as far as this node can tell without a cluster configuration.
     pub(super) fn is_descendant(&self) -> bool {
         self.inner.restored.is_some()
             || self.inner.is_to_follow
             || Epoch::of(self.store().revision()) > Epoch::FIRST
     }
 
-    /// Records a primary's lineage in the charter, unless it is already recorded or cannot be yet. Works on any member.
+    /// Records a primary's lineage in the cluster configuration, unless it is already recorded or cannot be yet. Works on any member.
     pub(crate) async fn found_history(&self) -> Result<(), NotApplied> {
         loop {
-            let seen = self.charter();
+            let seen = self.cluster_config();
             match self.found_history_under(&seen).await {
                 // Another amendment came first.
-                Err(NotApplied::Refused(_)) if self.charter() != seen => {}
+                Err(NotApplied::Refused(_)) if self.cluster_config() != seen => {}
                 founded => return founded,
             }
         }
     }
 
-    async fn found_history_under(&self, seen: &AppliedCharter) -> Result<(), NotApplied> {
+    async fn found_history_under(&self, seen: &AppliedClusterConfig) -> Result<(), NotApplied> {
         if seen.history.is_some() || !self.may_amend() || self.role() != Role::Primary || self.awaits_source()
         {
             return Ok(());
@@ -163,7 +167,7 @@ impl Node {
             _ if self.is_descendant() => founded.forked_from(None, revision, false),
             _ => founded,
         };
-        let amendment = seen.amended(None, |charter| charter.history = Some(history));
+        let amendment = seen.amended(None, |cluster_config| cluster_config.history = Some(history));
         let deadline = Instant::now() + self.limits().request_timeout;
         let outcome = self.inner.proposer.amend(amendment, deadline).await?;
         Ok(outcome.result.map(drop)?)

@@ -1,6 +1,7 @@
 //! The replicated cluster configuration, which does not depend on the flags of the current leader.
 //!
-//! The charter records the lineage ID with its ancestry, the archive and its encryption. It is changed by compare-and-set.
+//! The configuration records the lineage ID with its ancestry, the archive and its encryption, and is changed by compare-and-set.
+//! It does not include the membership, which the Raft paper also calls a configuration.
 
 use bytes::Bytes;
 use kv_core::internals::Lineage;
@@ -14,8 +15,8 @@ use crate::format::FormatError;
 /// other clusters can still go back to it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Charter {
-    /// Counts the amendments; 0 while there is no charter.
+pub(crate) struct ClusterConfig {
+    /// Counts the amendments; 0 while there is no cluster configuration.
     pub serial: u64,
     /// Random, see [`kv_archive::internals::Writer`].
     pub incarnation: u64,
@@ -49,7 +50,7 @@ fn is_false(value: &bool) -> bool {
     !value
 }
 
-impl Charter {
+impl ClusterConfig {
     pub(crate) fn encode(&self) -> Bytes {
         serde_json::to_vec(self)
             .expect("it has only texts and numbers")
@@ -57,34 +58,37 @@ impl Charter {
     }
 
     /// # Errors
-    /// If the bytes are neither empty nor the result of [`Charter::encode`].
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Charter, FormatError> {
+    /// If the bytes are neither empty nor the result of [`ClusterConfig::encode`].
+    pub(crate) fn decode(bytes: &[u8]) -> Result<ClusterConfig, FormatError> {
         match bytes {
-            [] => Ok(Charter::default()),
+            [] => Ok(ClusterConfig::default()),
             json => serde_json::from_slice(json).map_err(|error| FormatError::Value(error.to_string())),
         }
     }
 }
 
-/// A charter as it was applied. An amendment names the bytes, which may have fields of a later release.
+/// A cluster configuration as it was applied. An amendment names the bytes, which may have fields of a later release.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct AppliedCharter {
+pub(crate) struct AppliedClusterConfig {
     pub bytes: Bytes,
-    charter: Charter,
+    cluster_config: ClusterConfig,
 }
 
-impl AppliedCharter {
+impl AppliedClusterConfig {
     /// # Errors
-    /// As [`Charter::decode`].
-    pub(crate) fn of(bytes: Bytes) -> Result<AppliedCharter, FormatError> {
-        Charter::decode(&bytes).map(|charter| AppliedCharter { bytes, charter })
+    /// As [`ClusterConfig::decode`].
+    pub(crate) fn of(bytes: Bytes) -> Result<AppliedClusterConfig, FormatError> {
+        ClusterConfig::decode(&bytes).map(|cluster_config| AppliedClusterConfig {
+            bytes,
+            cluster_config,
+        })
     }
 }
 
-impl std::ops::Deref for AppliedCharter {
-    type Target = Charter;
+impl std::ops::Deref for AppliedClusterConfig {
+    type Target = ClusterConfig;
 
-    fn deref(&self) -> &Charter {
-        &self.charter
+    fn deref(&self) -> &ClusterConfig {
+        &self.cluster_config
     }
 }
