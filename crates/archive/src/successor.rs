@@ -1,6 +1,6 @@
 //! Fencing through the archive: how a standby that only knows the archive tells the cluster behind it to stop accepting writes.
 
-use kv_core::{Source, internals::Tenure};
+use kv_core::{Source, internals::PrimaryTerm};
 use serde::{Deserialize, Serialize};
 
 use crate::{Archive, ArchiveError};
@@ -56,19 +56,19 @@ pub struct Fence {
     /// Who takes over.
     pub successor: Successor,
     /// From whom. The object can outlast its attempt, and must not stop a later primary. Release 0.1.2 neither writes nor reads this.
-    pub tenure: Option<Tenure>,
+    pub primary_term: Option<PrimaryTerm>,
 }
 
 impl Fence {
-    /// The tenure is inside the variant, where 0.1.2 passes over it.
+    /// The primary term is inside the variant, where 0.1.2 passes over it.
     fn to_json(self) -> String {
         let mut json = serde_json::json!(self.successor);
         if let Some(fields) = json
             .as_object_mut()
             .and_then(|variants| variants.values_mut().next())
-            && let Some(tenure) = self.tenure
+            && let Some(primary_term) = self.primary_term
         {
-            fields["tenure"] = serde_json::json!(tenure);
+            fields["tenure"] = serde_json::json!(primary_term);
         }
         json.to_string()
     }
@@ -77,7 +77,7 @@ impl Fence {
         let json: serde_json::Value = serde_json::from_slice(bytes).ok()?;
         Some(Fence {
             successor: Successor::deserialize(&json).ok()?,
-            tenure: Option::deserialize(&json.as_object()?.values().next()?["tenure"]).ok()?,
+            primary_term: Option::deserialize(&json.as_object()?.values().next()?["tenure"]).ok()?,
         })
     }
 }
@@ -120,7 +120,7 @@ impl Archive {
             timeline,
             successor.map(|successor| Fence {
                 successor,
-                tenure: None,
+                primary_term: None,
             }),
         )
         .await
@@ -151,12 +151,12 @@ mod tests {
             Fence::from_json(earlier),
             Some(Fence {
                 successor,
-                tenure: None
+                primary_term: None
             })
         );
         let fence = Fence {
             successor,
-            tenure: Some(Tenure {
+            primary_term: Some(PrimaryTerm {
                 history: u64::MAX,
                 promotions: 2,
             }),

@@ -132,7 +132,7 @@ pub mod internals {
     pub use crate::clock_steps::{ClockStep, ClockSteps, Stamp};
     pub use crate::index_scan::{Stored, Trail};
     pub use crate::large_revision::LargeRevision;
-    pub use crate::lineage::{Evidence, Fork, Lineage, Tenure};
+    pub use crate::lineage::{Evidence, Fork, Lineage, PrimaryTerm};
     pub use crate::log_command::{Amendment, LogCommand};
     pub use crate::role::{Epoch, Promotion, Role, role};
     pub use crate::selector::{Selector, separator};

@@ -40,7 +40,7 @@ pub struct Fork {
 
 /// The time during which one cluster is the primary of a history. A fence names it, so that a late one cannot stop a later primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tenure {
+pub struct PrimaryTerm {
     /// [`Lineage::id`].
     pub history: u64,
     /// [`Lineage::promotions`].
@@ -99,8 +99,8 @@ impl Lineage {
     }
 
     /// Identifies the current primary by the history's ID and its number of promotions.
-    pub fn tenure(&self) -> Tenure {
-        Tenure {
+    pub fn primary_term(&self) -> PrimaryTerm {
+        PrimaryTerm {
             history: self.id,
             promotions: self.promotions,
         }

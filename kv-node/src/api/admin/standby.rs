@@ -4,7 +4,7 @@
 //! | request | response |
 //! | --- | --- |
 //! | `GET /v1/cluster/standby` | how far the copy is, see [`kv_proto::cluster::Standby`] |
-//! | `POST /v1/cluster/standby?history=&promotions=` | the same after a change: an encoded [`kv_core::StandbyChange`]. A fence with a query applies only in that tenure |
+//! | `POST /v1/cluster/standby?history=&promotions=` | the same after a change: an encoded [`kv_core::StandbyChange`]. A fence with a query applies only in that primary term |
 //! | `GET /v1/cluster/changes?revision=&index=` | the encoded [`kv_core::Changes`] after a position; nothing if some are compacted |
 //!
 //! The answers to `GET` have the cluster's history in a header, once it has an identity.
@@ -21,7 +21,7 @@ use axum::{
 use http::{Request, StatusCode};
 use kv_core::{
     Command, KeyRange, Position, Request as Asked, StandbyChange, StandbyError,
-    internals::{Lineage, Tenure},
+    internals::{Lineage, PrimaryTerm},
 };
 use kv_proto::{cluster::Standby, copies::HISTORY_HEADER};
 use tokio::time::Instant;
@@ -113,9 +113,9 @@ async fn status(session: &Session) -> Result<Standby, ApiError> {
 
 async fn change(State(api): State<Api>, request: Request<Body>) -> Response {
     let session = api.session_of(request.headers(), request.extensions());
-    let tenure = Query::<Tenure>::try_from_uri(request.uri())
+    let primary_term = Query::<PrimaryTerm>::try_from_uri(request.uri())
         .ok()
-        .map(|Query(tenure)| tenure);
+        .map(|Query(primary_term)| primary_term);
     // Before the body is read: it can be large.
     if let Err(refused) = session.allow(Asked::Admin).await {
         return Problem::from(refused).into_response();
@@ -132,7 +132,7 @@ async fn change(State(api): State<Api>, request: Request<Body>) -> Response {
     if change.redirection().is_some() && !session.node().may_use(Feature::Standby) {
         return Problem::new(StatusCode::CONFLICT, "not_upgraded", NOT_UPGRADED).into_response();
     }
-    let changed = match propose(&session, change, tenure).await {
+    let changed = match propose(&session, change, primary_term).await {
         Ok(()) => status(&session).await,
         Err(refused) => Err(refused),
     };
@@ -143,7 +143,11 @@ async fn change(State(api): State<Api>, request: Request<Body>) -> Response {
 }
 
 /// A fence can arrive after the cluster has been promoted again, or be meant for another cluster that had these URLs.
-async fn propose(session: &Session, change: StandbyChange, tenure: Option<Tenure>) -> Result<(), ApiError> {
+async fn propose(
+    session: &Session,
+    change: StandbyChange,
+    primary_term: Option<PrimaryTerm>,
+) -> Result<(), ApiError> {
     let is_fence = change.redirection().is_some();
     let command = Command::Standby(change);
     if !is_fence {
@@ -151,8 +155,10 @@ async fn propose(session: &Session, change: StandbyChange, tenure: Option<Tenure
     }
     session.barrier().await?;
     let cluster_config = session.node().cluster_config();
-    planted!("stale-fence-obeyed" => let tenure = None);
-    if tenure.is_some_and(|tenure| cluster_config.history.as_ref().map(Lineage::tenure) != Some(tenure)) {
+    planted!("stale-fence-obeyed" => let primary_term = None);
+    if primary_term.is_some_and(|primary_term| {
+        cluster_config.history.as_ref().map(Lineage::primary_term) != Some(primary_term)
+    }) {
         return Err(kv_core::Error::from(StandbyError::OtherCutover).into());
     }
     match cluster_config.serial {

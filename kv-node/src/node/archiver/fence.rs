@@ -14,7 +14,7 @@ use crate::node::copies::POLL_INTERVAL;
 const FENCE_INTERVAL: Duration = Duration::from_secs(1);
 const SECOND_READ_AFTER: Duration = Duration::from_secs(5);
 
-/// Whether a fence is addressed to this cluster in its current epoch and tenure. `head` is the end of the timeline that the cluster writes.
+/// Whether a fence is addressed to this cluster in its current epoch and primary term. `head` is the end of the timeline that the cluster writes.
 fn applies(fence: Fence, history: Option<&Lineage>, head: Option<&Head>, revision: i64) -> bool {
     planted!("stale-fence-obeyed" => return true);
     let is_same_epoch = head.is_some_and(|head| Epoch::of(head.header.to.revision) == Epoch::of(revision));
@@ -23,8 +23,8 @@ fn applies(fence: Fence, history: Option<&Lineage>, head: Option<&Head>, revisio
         Successor::Waiting { .. } => {
             is_same_epoch
                 && fence
-                    .tenure
-                    .is_none_or(|tenure| history.map(Lineage::tenure) == Some(tenure))
+                    .primary_term
+                    .is_none_or(|primary_term| history.map(Lineage::primary_term) == Some(primary_term))
         }
         _ => true,
     }

@@ -335,13 +335,13 @@ impl<'a> Replicator<'a> {
         seed::copy(self.leader, wanted.cluster_id, database, &summary, self.transfer).await
     }
 
-    /// Asks the source to stop its writes. Returns whether the fence is conditional on the source's tenure.
+    /// Asks the source to stop its writes. Returns whether the fence is conditional on the source's primary term.
     pub(super) async fn fence(&self, token: u32) -> Result<bool, ReplicationError> {
-        let tenure = self.source_history.as_ref().map(Lineage::tenure);
+        let primary_term = self.source_history.as_ref().map(Lineage::primary_term);
         self.upstream
-            .fence(self.source(), (self.own_id(), token), tenure)
+            .fence(self.source(), (self.own_id(), token), primary_term)
             .await?;
-        Ok(tenure.is_some())
+        Ok(primary_term.is_some())
     }
 
     pub(super) async fn withdraw(&self) -> Result<(), ReplicationError> {
@@ -390,7 +390,7 @@ impl<'a> Replicator<'a> {
             upstream::fence(
                 client,
                 Source::diverged(self.own_id()),
-                other.1.map(Lineage::tenure),
+                other.1.map(Lineage::primary_term),
             )
             .await
         } else if supersedes(other, own) {
@@ -441,7 +441,7 @@ fn may_be_outdated(changes: &Changes, role: Role, revision: i64, has_taken_over:
 
 /// Whether changes come from a cluster that has been the primary since this one was.
 fn has_taken_over(changes: &Changes, own_id: u64, own: Option<&Lineage>, theirs: Option<&Lineage>) -> bool {
-    // An archive may still end with what the other cluster wrote in an earlier tenure.
+    // An archive may still end with what the other cluster wrote in an earlier primary term.
     let is_later = own
         .zip(theirs)
         .is_none_or(|(own, theirs)| own.id != theirs.id || theirs.promotions > own.promotions);

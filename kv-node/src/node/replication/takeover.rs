@@ -26,13 +26,17 @@ impl Leader<'_> {
     pub(super) async fn promote(self) -> Result<(), ReplicationError> {
         let id = self.settle().await?;
         let revision = self.node.store().revision();
-        let next_tenure = |cluster_config: &mut crate::format::types::ClusterConfig| {
+        let next_primary_term = |cluster_config: &mut crate::format::types::ClusterConfig| {
             if let Some(history) = &mut cluster_config.history {
                 history.promotions += 1;
             }
         };
         self.node
-            .change_role(self.term, StandbyChange::Promote { id, revision }, next_tenure)
+            .change_role(
+                self.term,
+                StandbyChange::Promote { id, revision },
+                next_primary_term,
+            )
             .await?;
         tracing::info!(revision, "promoted: this cluster accepts writes now");
         Ok(())

@@ -18,7 +18,7 @@ use kv_backup::etcd::Database;
 use kv_client::Client;
 use kv_core::{
     Changes, Position, Source, StandbyChange,
-    internals::{Lineage, Role, Tenure},
+    internals::{Lineage, PrimaryTerm, Role},
 };
 use kv_proto::copies::Download;
 use parking_lot::Mutex;
@@ -249,21 +249,29 @@ impl Upstream {
         }
     }
 
-    /// Asks the source to stop its writes for a successor, if it is still in this tenure.
+    /// Asks the source to stop its writes for a successor, if it is still in this primary term.
     pub(super) async fn fence(
         &self,
         wanted: Wanted<'_>,
         (by, token): (u64, u32),
-        tenure: Option<Tenure>,
+        primary_term: Option<PrimaryTerm>,
     ) -> Result<(), ReplicationError> {
         match self {
-            Upstream::Cluster(client, _) => fence(client, Source::fenced(by, token), tenure).await,
+            Upstream::Cluster(client, _) => fence(client, Source::fenced(by, token), primary_term).await,
             Upstream::Archive(archive) => {
                 let successor = Successor::Waiting {
                     cluster_id: by,
                     token,
                 };
-                set_fence(archive, wanted, Some(Fence { successor, tenure })).await
+                set_fence(
+                    archive,
+                    wanted,
+                    Some(Fence {
+                        successor,
+                        primary_term,
+                    }),
+                )
+                .await
             }
         }
     }
@@ -331,13 +339,13 @@ async fn refresh_timeline(
         (
             default.number,
             default.cluster_id(),
-            default.lineage().map(Lineage::tenure),
+            default.lineage().map(Lineage::primary_term),
         )
     });
     let own = own_timeline(timelines, wanted)?;
     // Neither a former primary that continues its timeline as a standby nor a practice restore is a successor.
-    let is_other = |(number, cluster_id, tenure): &(u32, Option<u64>, Option<Tenure>)| {
-        let is_successor = match tenure.zip(own.lineage().map(Lineage::tenure)) {
+    let is_other = |(number, cluster_id, primary_term): &(u32, Option<u64>, Option<PrimaryTerm>)| {
+        let is_successor = match primary_term.zip(own.lineage().map(Lineage::primary_term)) {
             Some((theirs, own)) => theirs.history != own.history || theirs.promotions > own.promotions,
             None => *number > own.number && *cluster_id != own.cluster_id(),
         };
@@ -404,15 +412,18 @@ async fn set_fence(
     Ok(archive.set_fence(timeline.number, fence).await?)
 }
 
-/// Fences another cluster, if it is still in this tenure.
+/// Fences another cluster, if it is still in this primary term.
 pub(super) async fn fence(
     client: &Client,
     source: Source,
-    tenure: Option<Tenure>,
+    primary_term: Option<PrimaryTerm>,
 ) -> Result<(), ReplicationError> {
     let change = StandbyChange::redirect(source).to_bytes().expect("it is small");
-    let tenure = tenure.map(|tenure| (tenure.history, tenure.promotions));
-    Ok(client.change_standby_in(change.into(), tenure).await.map(drop)?)
+    let primary_term = primary_term.map(|primary_term| (primary_term.history, primary_term.promotions));
+    Ok(client
+        .change_standby_in(change.into(), primary_term)
+        .await
+        .map(drop)?)
 }
 
 pub(super) fn lineage(header: Option<&[u8]>) -> Result<Option<Lineage>, ReplicationError> {

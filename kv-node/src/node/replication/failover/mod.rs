@@ -10,7 +10,7 @@
 //!
 //! **Every attempt ends.** Only a new revision restarts its timeout, and it catches up only with what the source had when it began.
 //!
-//! An epoch begins at a multiple of 10^12 revisions. A fence names the tenure of the primary that it is meant for, so a fence that arrives late
+//! An epoch begins at a multiple of 10^12 revisions. A fence names the primary term that it is meant for, so a fence that arrives late
 //! has no effect.
 
 #[cfg(test)]
@@ -102,7 +102,7 @@ pub(super) struct SourceStatus {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Event {
     Followed(SourceStatus),
-    /// The fence was sent. It `is_conditional` if it names a tenure, and so cannot stop a later primary.
+    /// The fence was sent. It `is_conditional` if it names a primary term, and so cannot stop a later primary.
     Fenced {
         is_conditional: bool,
     },
