@@ -13,7 +13,7 @@ use crate::{
     format::protocol::Formats,
     node::{
         Limits,
-        copies::CopyOptions,
+        change_stream::CopyOptions,
         env::Env,
         maintenance::{corruption::CorruptionChecks, retention::Retention, schedule::Schedule},
     },

@@ -122,7 +122,7 @@ pub mod internals {
                 TypeConfig,
             },
         },
-        node::copies::{CopyOptions, Upstream},
+        node::change_stream::{CopyOptions, Upstream},
         runtime::{resources::Resources, urls::listen as listen_urls},
         startup::running::{lifecycle::run, open, rejoins_after, without_ports},
         startup::salvage::{Args as SalvageArgs, run as salvage},

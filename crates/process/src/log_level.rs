@@ -23,6 +23,7 @@ const MOVED: &[(&str, &str)] = &[
     ("membership", "cluster::membership"),
     ("membership::remember", "cluster::membership::member_cache"),
     ("metrics", "telemetry::metrics"),
+    ("node::copies", "node::change_stream"),
     ("peer", "consensus::peer"),
     ("peer::control", "cluster::control"),
     ("raft", "consensus::raft"),

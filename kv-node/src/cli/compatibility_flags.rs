@@ -5,7 +5,7 @@ use kv_process::settings::clean;
 use super::ConfigError;
 use crate::{
     format::protocol::{Feature, Formats},
-    node::copies::CopyOptions,
+    node::change_stream::CopyOptions,
 };
 
 const FLAG: &str = "--compatible-with";

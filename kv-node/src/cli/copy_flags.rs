@@ -7,7 +7,7 @@ use kv_client::{Client, Credentials};
 use kv_process::duration::with_days;
 
 use super::ConfigError;
-use crate::node::copies::{CopyOptions, Upstream};
+use crate::node::change_stream::{CopyOptions, Upstream};
 
 /// With a shorter retention, full backups would follow each other without a pause.
 const RETENTION_MIN: Duration = Duration::from_secs(10);

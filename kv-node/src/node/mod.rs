@@ -7,7 +7,7 @@
 //! | this one | [`Node`] |
 //! | `maintenance` | compaction, backups, alarms, comparing members |
 //! | `archiver`, `replication` | the archive; following another cluster as a standby, and taking over |
-//! | `cluster_config`, `copies` | shared by the archiver and replication: the lineage, options and change stream |
+//! | `cluster_config`, `change_stream` | shared by the archiver and replication: the lineage, options and change stream |
 //! | `env`, `faults` | the disk, network and clocks that a node is given, and how the demo breaks them |
 
 use std::{
@@ -28,8 +28,8 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub(crate) mod archiver;
+pub(crate) mod change_stream;
 pub(crate) mod cluster_config;
-pub(crate) mod copies;
 pub(crate) mod env;
 #[cfg(feature = "faults")]
 pub(crate) mod faults;
@@ -129,7 +129,7 @@ pub(crate) struct NodeInner {
     pub(crate) membership: Membership,
     pub(crate) instruments: Instruments,
     pub(crate) audit: Option<Audit>,
-    pub(crate) copies: copies::Reports,
+    pub(crate) copies: change_stream::Reports,
     /// What the cluster is a standby of, according to the locally applied state.
     pub(crate) source: watch::Receiver<Option<Source>>,
     pub(crate) cluster_config: watch::Receiver<AppliedClusterConfig>,

@@ -8,7 +8,7 @@ use kv_core::internals::{Epoch, Lineage};
 use tokio::time::sleep;
 
 use super::{Archiver, note};
-use crate::node::copies::POLL_INTERVAL;
+use crate::node::change_stream::POLL_INTERVAL;
 
 /// Interval at which the archive is polled for a fence.
 const FENCE_INTERVAL: Duration = Duration::from_secs(1);

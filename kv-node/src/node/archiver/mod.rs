@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::source::Source;
 pub(crate) use self::source::upload_last_changes;
-use super::copies::{CopyOptions, LastFailure};
+use super::change_stream::{CopyOptions, LastFailure};
 use crate::{
     consensus::raft::snapshot_transfer::writes::Writes,
     node::Node,

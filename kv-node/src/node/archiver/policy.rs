@@ -12,7 +12,7 @@ use crate::{
     format::types::ClusterConfig,
     node::{
         Node,
-        copies::{CopyOptions, POLL_INTERVAL},
+        change_stream::{CopyOptions, POLL_INTERVAL},
     },
 };
 

@@ -10,7 +10,7 @@ use kv_core::{Changes, Position};
 use tokio::time::{Instant, timeout};
 
 use super::policy::lacks_key;
-use crate::node::{Node, copies::CopyOptions};
+use crate::node::{Node, change_stream::CopyOptions};
 
 /// Timeout for the final upload at shutdown.
 const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);

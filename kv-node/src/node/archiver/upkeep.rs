@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::{Archiver, note, span_of};
 use crate::{
     consensus::raft::snapshot_transfer::pace::Pace,
-    node::{copies::POLL_INTERVAL, maintenance::backup},
+    node::{change_stream::POLL_INTERVAL, maintenance::backup},
 };
 
 /// Interval between audits, and between merges, while the cluster is being written to.

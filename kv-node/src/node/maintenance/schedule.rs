@@ -34,7 +34,7 @@ use tokio::{
 
 use self::files::{Entry, Files, Point, Saved};
 use super::backup;
-use crate::node::{archiver::policy::lacks_key, copies::CopyOptions};
+use crate::node::{archiver::policy::lacks_key, change_stream::CopyOptions};
 use crate::{
     consensus::raft::{
         leader::Leader,

@@ -24,7 +24,7 @@ type Records = [(Revision, Record)];
 pub(super) struct Leader<'a> {
     pub node: &'a Node,
     pub term: u64,
-    /// See [`crate::node::copies::CopyOptions::entry_bytes_max`].
+    /// See [`crate::node::change_stream::CopyOptions::entry_bytes_max`].
     pub entry_bytes_max: usize,
 }
 

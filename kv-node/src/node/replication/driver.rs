@@ -20,7 +20,7 @@ use super::{
 use crate::{
     node::{
         Node,
-        copies::{CopyOptions, LastFailure, POLL_INTERVAL, Upstream},
+        change_stream::{CopyOptions, LastFailure, POLL_INTERVAL, Upstream},
     },
     telemetry::archive_status as metrics,
 };

@@ -16,7 +16,7 @@ use super::{
     upstream::{self, Cursor, Fetched, Next, Transfer, Wanted},
 };
 use crate::{
-    node::copies::{POLL_INTERVAL, Upstream},
+    node::change_stream::{POLL_INTERVAL, Upstream},
     runtime::blocking::block_in_place,
 };
 

@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::error::ReplicationError;
-use crate::{node::copies::Upstream, runtime::blocking::block_in_place};
+use crate::{node::change_stream::Upstream, runtime::blocking::block_in_place};
 
 /// How often a standby checks whether its source has begun a new timeline. The old timeline would only appear idle.
 const TIMELINE_INTERVAL: Duration = Duration::from_secs(10);
