@@ -32,7 +32,7 @@ pub(crate) enum Key<'a> {
     Dropped(Revision),
     /// The authors of a group of revisions, see `authors`.
     Authors(u64),
-    /// A piece of the second copy of a dictionary, see `compression::copies`.
+    /// A piece of the second copy of a dictionary, see `compression::replicas`.
     DictionaryPiece { number: u32, piece: u32 },
     /// What has been erased, see `erasure`.
     Erasure,

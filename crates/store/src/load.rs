@@ -29,7 +29,7 @@ use crate::{
     meta::{BlockTally, Meta, MetadataTally, SavedIndex, Tally},
     options::Tuning,
     record::RecordView,
-    repair_records::Copies,
+    repair_records::RepairRecords,
     saved_index::{self, Staleness, replay_ns},
     walk::{self, Span, after, intact},
 };
@@ -124,7 +124,7 @@ pub(crate) fn read(
         engine,
         durable_index,
         reading,
-        &Copies::default(),
+        &RepairRecords::default(),
         &mut Vec::new(),
     )
 }
@@ -134,7 +134,7 @@ pub(crate) fn read_with(
     engine: &dyn Engine,
     durable_index: u64,
     reading: Reading,
-    copies: &Copies,
+    copies: &RepairRecords,
     gaps: &mut Vec<Span>,
 ) -> Result<Contents, StoreFault> {
     let start = Instant::now();
@@ -237,7 +237,7 @@ impl Source<'_> {
     fn build(
         &self,
         saved: Option<SavedIndex>,
-        copies: &Copies,
+        copies: &RepairRecords,
         gaps: &mut Vec<Span>,
     ) -> Result<(State, u64, Findings), StoreFault> {
         let mut restoring = self.restore(saved, copies)?;
@@ -266,7 +266,11 @@ impl Source<'_> {
 
     /// Peers may have sent records that this store had swept. Guesses that these are the oldest garbage, because sweeps remove in
     /// revision order, and drops them.
-    fn without_swept(&self, restoring: Restoring, copies: &Copies) -> Result<Copies, StoreFault> {
+    fn without_swept(
+        &self,
+        restoring: Restoring,
+        copies: &RepairRecords,
+    ) -> Result<RepairRecords, StoreFault> {
         let surplus = restoring.tally.records - self.meta.tally.records;
         let state = self.finish(restoring.restorer)?;
         let heads = restoring.gaps.into_iter().flat_map(|gap| copies.heads(gap));
@@ -280,7 +284,7 @@ impl Source<'_> {
         Ok(fewer)
     }
 
-    fn restore(&self, saved: Option<SavedIndex>, copies: &Copies) -> Result<Restoring, StoreFault> {
+    fn restore(&self, saved: Option<SavedIndex>, copies: &RepairRecords) -> Result<Restoring, StoreFault> {
         let mut restoring = Restoring::default();
         if let Some(saved) = saved {
             if tally_blocks(self.engine)? != self.meta.blocks {
@@ -299,7 +303,7 @@ impl Source<'_> {
     fn push_from(
         &self,
         next: Revision,
-        copies: &Copies,
+        copies: &RepairRecords,
         restoring: &mut Restoring,
     ) -> Result<(), StoreFault> {
         let [lowest, own] = [Key::FIRST_BLOCK, Key::Block(next)].map(Key::to_bytes);
@@ -342,7 +346,7 @@ impl Source<'_> {
         &self,
         start: Option<Revision>,
         end: Revision,
-        copies: &Copies,
+        copies: &RepairRecords,
         restoring: &mut Restoring,
     ) -> Result<(), StoreFault> {
         let Some(start) = start.filter(|start| *start < end) else {

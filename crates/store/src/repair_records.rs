@@ -28,7 +28,7 @@ const SEAL: &[u8] = b"records";
 /// One response to a peer's request for records.
 #[derive(Debug)]
 pub struct Page {
-    /// The encoded records, which [`Copies::add`] decodes.
+    /// The encoded records, which [`RepairRecords::add`] decodes.
     pub bytes: Bytes,
     /// Where the next page begins, unless this is the last.
     pub next: Option<Revision>,
@@ -92,9 +92,9 @@ fn put(at: Revision, encoded: &[u8], with_values: bool, payload: &mut Vec<u8>) -
 
 /// Encoded records fetched from peers, each with the number of value bytes that the peer omitted.
 #[derive(Debug, Clone, Default)]
-pub struct Copies(BTreeMap<Revision, (Bytes, usize)>);
+pub struct RepairRecords(BTreeMap<Revision, (Bytes, usize)>);
 
-impl Copies {
+impl RepairRecords {
     /// Adds the records of a [`Page`].
     ///
     /// # Errors

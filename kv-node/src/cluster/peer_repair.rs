@@ -10,7 +10,7 @@ use futures::{Stream, stream::FuturesUnordered};
 use kv_core::Revision;
 use kv_store::{
     Store,
-    internals::repair::{self, Copies, Span},
+    internals::repair::{self, RepairRecords, Span},
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
@@ -85,7 +85,7 @@ fn read(store: &Store, request: &Request) -> Result<Answer, Status> {
         next: None,
     };
     if !request.spans.is_empty() {
-        let page = repair::lend(store, &request.spans, request.with_values).map_err(failed)?;
+        let page = repair::read_for_peer(store, &request.spans, request.with_values).map_err(failed)?;
         answer.page = STANDARD.encode(page.bytes);
         answer.next = page.next;
     }
@@ -169,7 +169,7 @@ impl Peers {
         member: &Member,
         spans: &[Span],
         with_values: bool,
-        copies: &mut Copies,
+        copies: &mut RepairRecords,
     ) -> bool {
         let mut spans = spans.to_vec();
         let pages = async {

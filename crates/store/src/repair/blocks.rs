@@ -18,7 +18,7 @@ use crate::{
     live::Live,
     record::{self, RecordView},
     removal::put_block,
-    repair_records::{Copies, unpack},
+    repair_records::{RepairRecords, unpack},
     upkeep::{finish_backlog, save_whole},
     walk::{self, BlockExtent, Span, after, intact, only, overlap},
 };
@@ -35,7 +35,7 @@ const NAMED_KEYS_MAX: usize = 100;
 pub(super) fn repair(
     live: &Live,
     from: Revision,
-    copies: &Copies,
+    copies: &RepairRecords,
     may_save: bool,
     progress: &mut Progress,
 ) -> Result<(), StoreFault> {
@@ -118,7 +118,7 @@ fn repair_block(
     live: &Live,
     extent: &BlockExtent,
     writes: &[Unswept],
-    copies: &Copies,
+    copies: &RepairRecords,
     progress: &mut Progress,
 ) -> Result<(), StoreFault> {
     // The read error may have been transient, so try the stored block first.

@@ -10,8 +10,8 @@
 //!    [`pieces`], and runs a [`search`] for further damage.
 //! 2. **Plan.** [`step`] lists the block's records from the key index. It rebuilds deletions from the index, and takes puts from
 //!    the value cache. The remaining revisions are returned in [`Progress::wanted`].
-//! 3. **Fetch.** The node requests those revisions from a peer, which answers with [`lend`], and collects the pages in
-//!    [`Copies`]. A record never changes, so any member can supply it, without a leader or a quorum.
+//! 3. **Fetch.** The node requests those revisions from a peer, which answers with [`read_for_peer`], and collects the pages in
+//!    [`RepairRecords`]. A record never changes, so any member can supply it, without a leader or a quorum.
 //! 4. **Rewrite.** The next [`step`] checks each record against the key index. Once it has them all, it replaces the block in one
 //!    atomic batch, clears the finding, and syncs the engine.
 //!
@@ -41,7 +41,7 @@ use crate::{
     prefetch::{check_readable, planned_up_to},
 };
 pub use crate::{
-    repair_records::{Copies, Page},
+    repair_records::{Page, RepairRecords},
     scrub::{search, wants_search},
     upkeep::save_index_if_cheap,
     walk::Span,
@@ -68,7 +68,7 @@ pub struct Progress {
 ///
 /// # Errors
 /// If the store cannot write.
-pub fn step(store: &Store, from: Revision, copies: &Copies) -> Result<Progress, StoreFault> {
+pub fn step(store: &Store, from: Revision, copies: &RepairRecords) -> Result<Progress, StoreFault> {
     let live = store.live();
     let mut progress = Progress::default();
     others::repair(store, &live, &mut progress)?;
@@ -101,7 +101,7 @@ pub fn reached_index(store: &Store) -> u64 {
 ///
 /// # Errors
 /// If nothing can be read. Damaged blocks are left out.
-pub fn lend(store: &Store, spans: &[Span], with_values: bool) -> Result<Page, StoreFault> {
+pub fn read_for_peer(store: &Store, spans: &[Span], with_values: bool) -> Result<Page, StoreFault> {
     if unloaded(store).is_some() {
         return unloaded::inspect(store, |engine| {
             Page::read(engine, &Dictionaries::load(engine)?, spans, with_values)

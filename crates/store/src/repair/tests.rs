@@ -113,13 +113,13 @@ impl Member {
 
     fn repair_from(&self, peers: &[&Member]) -> Progress {
         self.search();
-        let step = |copies: &Copies| step(&self.store, Revision::default(), copies).unwrap();
-        step(&borrow(peers, &step(&Copies::default()).wanted, true))
+        let step = |copies: &RepairRecords| step(&self.store, Revision::default(), copies).unwrap();
+        step(&borrow(peers, &step(&RepairRecords::default()).wanted, true))
     }
 
     fn load_from(&self, peers: &[&Member]) -> Loading {
-        let load = |copies: &Copies| load(&self.store, "simulated".as_ref(), copies).unwrap();
-        match load(&Copies::default()) {
+        let load = |copies: &RepairRecords| load(&self.store, "simulated".as_ref(), copies).unwrap();
+        match load(&RepairRecords::default()) {
             Loading::Lacks(gaps) => load(&borrow(peers, &gaps, false)),
             Loading::Done => panic!("it needs no help"),
         }
@@ -139,11 +139,11 @@ impl Member {
     }
 }
 
-fn borrow(peers: &[&Member], spans: &[Span], with_values: bool) -> Copies {
-    let mut copies = Copies::default();
+fn borrow(peers: &[&Member], spans: &[Span], with_values: bool) -> RepairRecords {
+    let mut copies = RepairRecords::default();
     for peer in peers {
         copies
-            .add(&lend(&peer.store, spans, with_values).unwrap().bytes)
+            .add(&read_for_peer(&peer.store, spans, with_values).unwrap().bytes)
             .unwrap();
     }
     copies
@@ -305,7 +305,7 @@ proptest! {
 
     #[test]
     fn no_page_causes_a_panic(tail in prop::collection::vec(0..4_u8, 0..60)) {
-        let mut copies = Copies::default();
+        let mut copies = RepairRecords::default();
         let _ = copies.add(&codec::seal(b"records", &tail));
         prop_assert_eq!(copies.heads(Revision::default()..crate::walk::END).count(), copies.count());
     }

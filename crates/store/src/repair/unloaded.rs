@@ -17,7 +17,7 @@ use crate::{
     engine::{Engine, EngineError},
     home::Home,
     load::{self, Reading},
-    repair_records::Copies,
+    repair_records::RepairRecords,
     scrub::search,
     store::open_live,
     walk::Span,
@@ -87,7 +87,7 @@ pub enum Loading {
 ///
 /// # Errors
 /// As [`Store::open`], except for damage.
-pub fn load(store: &Store, dir: &Path, copies: &Copies) -> Result<Loading, OpenError> {
+pub fn load(store: &Store, dir: &Path, copies: &RepairRecords) -> Result<Loading, OpenError> {
     let inner = &store.inner;
     let durable = inner.home.current().durable_index;
     let lacking = RefCell::new(Vec::new());

@@ -14,7 +14,7 @@ use futures::StreamExt;
 use kv_core::{Command, Revision};
 use kv_store::{
     EngineError, Scrub, Store, StoreFault,
-    internals::repair::{self, Copies, Progress},
+    internals::repair::{self, Progress, RepairRecords},
 };
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -75,7 +75,7 @@ impl Round {
         let mut round = Round::default();
         let mut next = Some(Revision::default());
         while let Some(from) = next {
-            let mut copies = Copies::default();
+            let mut copies = RepairRecords::default();
             let mut donors = Vec::new();
             let mut progress = round.step(store, from, &copies).await?;
             let mut offers = peers.offers();
@@ -102,7 +102,12 @@ impl Round {
         Ok(round)
     }
 
-    async fn step(&mut self, store: &Store, from: Revision, copies: &Copies) -> Result<Progress, StoreFault> {
+    async fn step(
+        &mut self,
+        store: &Store,
+        from: Revision,
+        copies: &RepairRecords,
+    ) -> Result<Progress, StoreFault> {
         let copies = copies.clone();
         let progress = on_disk(store, move |store| repair::step(store, from, &copies)).await?;
         self.repaired += progress.repaired;

@@ -12,7 +12,7 @@ use std::{path::PathBuf, time::Duration};
 use futures::StreamExt;
 use kv_store::{
     Store,
-    internals::repair::{self, Copies, Loading},
+    internals::repair::{self, Loading, RepairRecords},
 };
 use kv_wal::Wal;
 
@@ -168,7 +168,7 @@ impl Opening<'_> {
 
     /// Returns whether the store has its state now. If not, `donors` has the members that may have a snapshot.
     async fn fetch_keys(&self, store: &Store, donors: &mut Vec<(u64, Member)>) -> Result<bool, RunError> {
-        let mut copies = Copies::default();
+        let mut copies = RepairRecords::default();
         let Loading::Lacks(gaps) = self.load(store, &copies).await? else {
             return Ok(true);
         };
@@ -190,7 +190,7 @@ impl Opening<'_> {
         Ok(false)
     }
 
-    async fn load(&self, store: &Store, copies: &Copies) -> Result<Loading, StorageError> {
+    async fn load(&self, store: &Store, copies: &RepairRecords) -> Result<Loading, StorageError> {
         let _paused = self.running.repair_server.pause().await;
         Ok(block_in_place(|| repair::load(store, &self.dir, copies))?)
     }
