@@ -37,7 +37,7 @@ pub struct Auditor {
     /// The backup whose next segment is known to continue it.
     linked: Option<String>,
     /// Merging has found damage before this segment, see [`Archive::merge_from`].
-    pub sound_from: u64,
+    pub intact_from: u64,
 }
 
 impl Auditor {
@@ -100,8 +100,8 @@ impl Auditor {
         if let Some(damage) = archive.absence_of(backup) {
             return Err(damage);
         }
-        if self.sound_from > backup.after + 1 {
-            let last = self.sound_from - 1;
+        if self.intact_from > backup.after + 1 {
+            let last = self.intact_from - 1;
             return Err(archive.damaged(&name_of(head.timeline, last, last), "cannot be read"));
         }
         if let Some(missing) = hole.filter(|missing| *missing <= head.header.sequence) {

@@ -120,12 +120,12 @@ impl Shipper {
         match self.head.clone() {
             Some(head) => self.continue_after(&head, cluster).await,
             None => match self.attach(cluster).await? {
-                Succession::Continues => Ok(Shipped::Some),
-                Succession::RolledBack if now(cluster).await?.source.is_none() => {
+                Continuity::Continues => Ok(Shipped::Some),
+                Continuity::RolledBack if now(cluster).await?.source.is_none() => {
                     let timeline = self.namesake.expect("it has been compared with one");
                     self.last_shared(cluster, timeline).await.map(Shipped::RolledBack)
                 }
-                Succession::RolledBack | Succession::Other => self.begin(cluster).await,
+                Continuity::RolledBack | Continuity::Other => self.begin(cluster).await,
             },
         }
     }
@@ -133,7 +133,7 @@ impl Shipper {
     /// Uploads all that the cluster has, if it has a timeline. That needs no leader, so it suits a node that stops.
     #[doc(hidden)]
     pub async fn finish(&mut self, cluster: &impl Cluster) -> Result<(), ArchiveError> {
-        while self.head.is_some() || self.attach(cluster).await? == Succession::Continues {
+        while self.head.is_some() || self.attach(cluster).await? == Continuity::Continues {
             let head = self.head.clone().expect("it is attached");
             if self.continue_after(&head, cluster).await? == Shipped::All {
                 break;
@@ -173,7 +173,7 @@ impl Shipper {
     }
 
     /// Finds the timeline of the cluster, if it can continue one.
-    async fn attach(&mut self, cluster: &impl Cluster) -> Result<Succession, ArchiveError> {
+    async fn attach(&mut self, cluster: &impl Cluster) -> Result<Continuity, ArchiveError> {
         let numbers = self.archive.timeline_numbers().await?;
         self.see_timeline(numbers.last().copied().unwrap_or(0));
         self.namesake = None;
@@ -194,24 +194,24 @@ impl Shipper {
             if *self.namesake.get_or_insert(timeline) != timeline && header.writer.is_none() {
                 continue;
             }
-            match succession(cluster, &header).await? {
-                Succession::Other => {}
-                Succession::RolledBack => {
+            match continuity(cluster, &header).await? {
+                Continuity::Other => {}
+                Continuity::RolledBack => {
                     self.namesake = Some(timeline);
-                    return Ok(Succession::RolledBack);
+                    return Ok(Continuity::RolledBack);
                 }
-                Succession::Continues => {
+                Continuity::Continues => {
                     self.check_encryption(cluster, header.is_encrypted)?;
                     self.head = Some(Head {
                         timeline,
                         header,
                         hash,
                     });
-                    return Ok(Succession::Continues);
+                    return Ok(Continuity::Continues);
                 }
             }
         }
-        Ok(Succession::Other)
+        Ok(Continuity::Other)
     }
 
     /// The last revision that a cluster provably shares with the timeline that it has fallen behind. It may have written others since.
@@ -395,7 +395,7 @@ async fn now(cluster: &impl Cluster) -> Result<Changes, ArchiveError> {
 
 /// What a cluster is to a timeline with its ID. Clusters with the same flags have the same ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Succession {
+enum Continuity {
     /// The cluster has the history with which the timeline ends.
     Continues,
     /// The cluster wrote the timeline, but has since lost some of those writes.
@@ -417,18 +417,18 @@ async fn compare(cluster: &impl Cluster, header: &Header) -> Result<Evidence, Ar
     Ok(Evidence::of_times(own_ms, header.to_ms))
 }
 
-async fn succession(cluster: &impl Cluster, header: &Header) -> Result<Succession, ArchiveError> {
+async fn continuity(cluster: &impl Cluster, header: &Header) -> Result<Continuity, ArchiveError> {
     cluster.catch_up().await?;
     let evidence = compare(cluster, header).await?;
     let end = now(cluster).await?.to;
     let is_same_epoch = Epoch::of(end.revision) <= Epoch::of(header.to.revision);
     let identity = |writer: &Writer| (writer.incarnation, writer.lineage.id, writer.lineage.since);
-    planted!("compacted-counts-as-same-history" if evidence == Evidence::Lacking && is_same_epoch => return Ok(Succession::Continues));
+    planted!("compacted-counts-as-same-history" if evidence == Evidence::Lacking && is_same_epoch => return Ok(Continuity::Continues));
     let continues = match (cluster.writer(), &header.writer) {
         (Some(own), Some(writer))
             if identity(&own) == identity(writer) && evidence == Evidence::Contradicts =>
         {
-            return Ok(Succession::RolledBack);
+            return Ok(Continuity::RolledBack);
         }
         (own, Some(writer)) => own.is_some_and(|own| identity(&own) == identity(writer)),
         // If the cluster had written this, it would have signed it.
@@ -436,8 +436,8 @@ async fn succession(cluster: &impl Cluster, header: &Header) -> Result<Successio
         (_, None) => evidence != Evidence::Contradicts,
     };
     Ok(if continues && is_same_epoch {
-        Succession::Continues
+        Continuity::Continues
     } else {
-        Succession::Other
+        Continuity::Other
     })
 }

@@ -157,12 +157,12 @@ impl Archive {
         }
     }
 
-    /// Reads and checks the segments of these very objects. After damage, `sound_from` is the first segment behind it.
+    /// Reads and checks the segments of these very objects. After damage, `intact_from` is the first segment behind it.
     async fn join(
         &self,
         timeline: u32,
         objects: &[LogObject],
-        sound_from: &mut u64,
+        intact_from: &mut u64,
     ) -> Result<Vec<u8>, ArchiveError> {
         let mut log = self.log(timeline, objects[0].first);
         let mut joined = Vec::new();
@@ -181,7 +181,7 @@ impl Archive {
                         .0
                         .contains(object);
                 if is_lost {
-                    *sound_from = object.last + 1;
+                    *intact_from = object.last + 1;
                     return Err(error);
                 }
                 return Err(ArchiveError::Store(error.to_string()));

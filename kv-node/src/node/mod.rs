@@ -259,7 +259,7 @@ impl Node {
         let leadership = &self.inner.leadership;
         while Instant::now() < deadline && !self.inner.stop.is_cancelled() {
             tokio::time::sleep_until(deadline.min(Instant::now() + leadership.tick())).await;
-            if self.unled().is_none() && !leadership.is_isolated() {
+            if self.leader_fault().is_none() && !leadership.is_isolated() {
                 return true;
             }
         }
@@ -512,7 +512,7 @@ impl Node {
     }
 
     /// Why this node has no usable leader; `None` if it leads or follows one.
-    pub(crate) fn unled(&self) -> Option<&'static str> {
+    pub(crate) fn leader_fault(&self) -> Option<&'static str> {
         // A restarted node remembers the leader, which may still look for it at its old address. A rolling restart has
         // to wait until it counts towards the quorum again.
         let is_heard = self.inner.leadership.has_heard(self.term());
@@ -541,7 +541,7 @@ impl Node {
         let check = |name, failure| Check { name, failure };
         vec![
             check("running", running),
-            check("leader", self.unled().map(str::to_owned)),
+            check("leader", self.leader_fault().map(str::to_owned)),
             check("caught_up", behind),
             check("log", log.failed.or(stalled)),
             check(

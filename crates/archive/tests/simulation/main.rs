@@ -5,10 +5,10 @@
 // A panic fails the test, also in helper functions.
 #![allow(clippy::unwrap_used)]
 
+mod continuity;
 mod flaky;
 mod histories;
 mod source;
-mod succession;
 
 use std::{sync::Arc, time::Duration};
 

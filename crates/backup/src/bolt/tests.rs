@@ -83,12 +83,12 @@ fn damage_to_the_beginning_of_any_page_never_panics() {
     buckets.insert("meta".to_owned(), pairs_of(vec![(17, 8); 2]));
     let mut file = write(&buckets);
     for at in (0..file.len()).filter(|at| at % write::PAGE_BYTES < 128) {
-        let sound = file[at];
+        let intact = file[at];
         for byte in [0, 1, 2, 0x80, 0xff] {
             file[at] = byte;
             let _ = read(&file);
         }
-        file[at] = sound;
+        file[at] = intact;
     }
     assert_eq!(read(&file).unwrap(), buckets);
 }

@@ -3,9 +3,9 @@
 mod crash;
 mod faults;
 mod flips;
-mod mending;
 mod model;
 mod real_disk;
 mod recycling;
+mod repair;
 mod support;
 mod watermark;

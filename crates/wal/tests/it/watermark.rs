@@ -8,7 +8,7 @@ use kv_wal::internals::{Loss, Salvaged, open_with_watermark};
 use kv_wal::sim::{Crash, Fault, SimDisk};
 use kv_wal::{Disk, Driven, OpenError, Wal};
 
-use crate::mending::overwrite;
+use crate::repair::overwrite;
 use crate::support::{Model, Run, driven, entry, records_end, segments, small};
 
 const SEGMENT_BYTES: u64 = 12 << 10;

@@ -91,7 +91,7 @@ impl Need {
     fn is_met_by(self, node: &Node) -> bool {
         match self {
             Need::Node => true,
-            Need::Members => node.unled().is_some() && node.is_listed(),
+            Need::Members => node.leader_fault().is_some() && node.is_listed(),
             Need::Data => false,
         }
     }
@@ -215,13 +215,15 @@ impl Admission {
         let deadline = quorum_deadline(node, request.uri().path(), request.headers());
         let gets_leader = || async {
             match deadline {
-                Some(deadline) if node.unled().is_some() => node.has_leader_by(deadline).await,
+                Some(deadline) if node.leader_fault().is_some() => node.has_leader_by(deadline).await,
                 _ => false,
             }
         };
         let is_admitted = serves().await || (gets_leader().await && serves().await);
         if !is_admitted {
-            let obstacle = node.unled().map_or(Obstacle::Behind, |_| Obstacle::NoLeader);
+            let obstacle = node
+                .leader_fault()
+                .map_or(Obstacle::Behind, |_| Obstacle::NoLeader);
             return starting::refusal(client, request.uri().path(), obstacle);
         }
         let Ok(response) = port.clone().oneshot(request).await;

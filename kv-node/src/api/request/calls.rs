@@ -390,14 +390,16 @@ impl Api {
     /// Removes compacted revisions from disk. Waits a few seconds for open snapshots.
     pub(in crate::api) async fn sweep(&self) -> Result<(), ApiError> {
         self.0.node.inner.space.make_room().await;
-        let patient_until = Instant::now() + READER_WAIT_MAX;
+        let reader_deadline = Instant::now() + READER_WAIT_MAX;
         loop {
             let store = self.0.node.store().clone();
             let step = spawn_blocking(move || store.sweep_step()).await;
             match step.map_err(|error| ApiError::Store(error.to_string()))?? {
                 SweepStep::Removed => tokio::task::yield_now().await,
                 SweepStep::Clean => return Ok(()),
-                SweepStep::Pinned if Instant::now() < patient_until => tokio::time::sleep(READER_PAUSE).await,
+                SweepStep::Pinned if Instant::now() < reader_deadline => {
+                    tokio::time::sleep(READER_PAUSE).await
+                }
                 SweepStep::Pinned => return Err(UpkeepError::SnapshotRead.into()),
             }
         }

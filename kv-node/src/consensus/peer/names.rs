@@ -18,8 +18,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// How long a lookup may take if the last addresses can stand in for it. It continues, for the next connection.
-const PATIENCE: Duration = Duration::from_millis(50);
-/// Maximum number of names that are kept. Beyond it, the one that was not asked for the longest goes.
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(50);
+/// Maximum number of names that are kept. Beyond it, the least recently used name is evicted.
 const NAMES_MAX: usize = 256;
 
 /// The lookups of a name are faulty if one takes this long, or this many in a row fail.
@@ -90,7 +90,7 @@ impl Names {
         let Some(last) = last else {
             return lookup.await.map_err(|error| io::Error::new(error.kind(), error));
         };
-        let found = tokio::time::timeout(PATIENCE, lookup).await;
+        let found = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await;
         Ok(found.ok().and_then(Result::ok).unwrap_or(last))
     }
 
@@ -199,7 +199,7 @@ mod tests {
         }
         assert_eq!(questions.len(), 1, "the callers share a lookup");
         questions.recv().await.unwrap().send(at(3)).unwrap();
-        tokio::time::sleep(PATIENCE).await;
+        tokio::time::sleep(LOOKUP_TIMEOUT).await;
         assert_eq!(resolve().await.unwrap(), at(3), "a late answer counts");
     }
 

@@ -479,11 +479,11 @@ mod tests {
         let silent = follower();
         assert_eq!(wait_for(&silent), (Some(1000), 1100));
         assert_eq!(wait_for(&View { turn: 1, ..silent }), (Some(1000), 1225));
-        let reluctant = View {
+        let delayed = View {
             campaign_delay: ELECTION,
             ..silent
         };
-        assert_eq!(wait_for(&reluctant), (Some(1000), 2100));
+        assert_eq!(wait_for(&delayed), (Some(1000), 2100));
         let mut lost = silent;
         lost.signs.is_connected = false;
         assert_eq!(wait_for(&lost), (Some(150), 175));

@@ -110,7 +110,7 @@ struct Shared {
     loss: Option<String>,
     /// Whether the shipper has to look for the newest segment again.
     is_head_lost: bool,
-    /// See [`kv_archive::internals::Auditor::sound_from`], with its timeline.
+    /// See [`kv_archive::internals::Auditor::intact_from`], with its timeline.
     intact_from: (u32, u64),
     gap: Option<(i64, i64)>,
     /// Whether the cluster is a standby, for which there is nothing to upload.

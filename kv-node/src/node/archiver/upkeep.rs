@@ -56,7 +56,7 @@ impl Archiver<'_> {
 
     async fn back_up_if_due(&self, auditor: &mut Auditor, head: &Head) -> Result<(), ArchiveError> {
         let (timeline, intact_from) = self.state.lock().intact_from;
-        auditor.sound_from = if timeline == head.timeline { intact_from } else { 0 };
+        auditor.intact_from = if timeline == head.timeline { intact_from } else { 0 };
         let audit = auditor
             .audit(self.archive, head, self.node.unix_ms(), self.options.retention)
             .await?;

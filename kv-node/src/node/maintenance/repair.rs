@@ -132,7 +132,7 @@ pub(crate) struct Repairer {
     pub(crate) local: Arc<Mutex<Local>>,
     /// How long a repair may make no progress before the store is replaced. In the meantime, a peer may return, or a compaction may discard
     /// the damaged records.
-    pub(crate) patience: Duration,
+    pub(crate) replace_timeout: Duration,
 }
 
 impl Repairer {
@@ -186,7 +186,7 @@ impl Repairer {
                 .note_disk_error(format!("{why}; pieces repaired: {repaired}"));
             if round.repaired > 0 {
                 progress_at = Instant::now();
-            } else if !round.lacking.is_empty() && progress_at.elapsed() >= self.patience {
+            } else if !round.lacking.is_empty() && progress_at.elapsed() >= self.replace_timeout {
                 let is_whole = block_in_place(|| has_whole_log(self.node.wal(), store, &identity));
                 let remedy = Remedy::choose(is_whole, !round.donors.is_empty());
                 if remedy != Remedy::Keep {

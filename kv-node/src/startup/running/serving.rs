@@ -232,7 +232,7 @@ impl Running {
             node: node.clone(),
             client: deps.client.clone(),
             local: self.local.clone(),
-            patience: deps.repair_timeout,
+            replace_timeout: deps.repair_timeout,
         };
         tasks::spawn(node, "store-repair", repairer.run());
         if let Some(retention) = self.settings.retention {

@@ -56,7 +56,7 @@ fn plain_log(count: u64, bytes: usize) -> SimDisk {
 }
 
 /// Mends a log, and checks that it is `model` with at most a purge up to `applied`.
-fn mend(disk: &SimDisk, model: &Model, applied: Option<Position>) -> Result<(), Loss> {
+fn repair_log(disk: &SimDisk, model: &Model, applied: Option<Position>) -> Result<(), Loss> {
     let log = read(disk);
     let mut expected = model.clone();
     if log.damage.is_empty() {
@@ -78,7 +78,11 @@ fn no_wrong_bit_stops_a_log_whose_entries_are_applied() {
             for bit in (0..end * 8).step_by(1009) {
                 let disk = disk.fork();
                 disk.flip_bit(&name, bit);
-                assert_eq!(mend(&disk, &model, model.last()), Ok(()), "{seed} {name} {bit}");
+                assert_eq!(
+                    repair_log(&disk, &model, model.last()),
+                    Ok(()),
+                    "{seed} {name} {bit}"
+                );
             }
         }
     }
@@ -138,7 +142,7 @@ fn whatever_is_called_certain_after_any_damage_is_true() {
                 assert!(is_doubtful || model.entries.get(&index) == Some(&entry), "{seed}");
             }
             let applied = points[random.below(points.len() as u64) as usize];
-            outcomes.push(mend(&disk, &model, applied));
+            outcomes.push(repair_log(&disk, &model, applied));
         }
     }
     assert!(outcomes.iter().filter(|outcome| outcome.is_ok()).count() > 400);
@@ -196,7 +200,7 @@ fn a_lost_page_hides_no_vote_once_that_has_been_repeated() {
         fill(&Wal::open(disk.mount(), driven(256 << 10)).unwrap().0, count, 500);
         let model = contents(&disk);
         overwrite(&disk, &segments(&disk)[0], 8192, &[0; 4096]);
-        assert_eq!(mend(&disk, &model, model.last()), expected);
+        assert_eq!(repair_log(&disk, &model, model.last()), expected);
     }
 }
 
