@@ -35,7 +35,7 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// requests. It also keeps a paused watch from closing the connection: h2 0.4.20 counts unread frames of less
 /// than 256 bytes against a budget that grows with this window, and fails all requests of the connection with
 /// `too_many_data_frames` when it is spent. With hyper's default window, about 10,000 small events suffice. A node that is starting
-/// recognizes this client by it (`crates/serve/src/door.rs`).
+/// recognizes this client by it (`crates/serve/src/startup_gate.rs`).
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
 /// A server that requires TLS closes other connections.

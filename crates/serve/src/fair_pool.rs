@@ -34,10 +34,10 @@ const MOVING: u64 = u64::MAX;
 
 /// A fair pool of connections or bytes, with a fixed capacity. Clones share the pool.
 #[derive(Clone, Debug)]
-pub struct Room(Arc<RoomInner>);
+pub struct Room(Arc<FairPoolInner>);
 
 #[derive(Debug)]
-struct RoomInner {
+struct FairPoolInner {
     size: usize,
     stall_timeout: Duration,
     opened: Instant,
@@ -74,7 +74,7 @@ impl Room {
     /// taken away.
     #[must_use]
     pub fn new(size: usize, stall_timeout: Duration) -> Room {
-        Room(Arc::new(RoomInner {
+        Room(Arc::new(FairPoolInner {
             size,
             stall_timeout,
             opened: Instant::now(),
@@ -122,7 +122,7 @@ impl Place {
     #[must_use]
     pub fn grow(&self, more: usize) -> bool {
         self.moved();
-        let RoomInner {
+        let FairPoolInner {
             size, stall_timeout, ..
         } = *self.room.0;
         let mut taken = self.room.0.taken.lock();
