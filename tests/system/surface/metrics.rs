@@ -64,7 +64,7 @@ fn check_reference(page: &str) {
         let row = row(name).or_else(|| row(name.rsplit_once('_')?.0));
         assert!(
             row.is_some_and(|row| row.contains(&expected)),
-            "docs/reference/metrics.md lacks{entry}: run scripts/reference, or correct scripts/refdocs/metrics.py"
+            "docs/reference/metrics.md lacks{entry}: run scripts/reference, or correct scripts/lib/refdocs/metrics.py"
         );
     }
 }
