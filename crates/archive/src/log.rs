@@ -164,7 +164,7 @@ impl LogReader {
         if segment.header.sequence != self.next || !is_linked {
             return Err(damaged(UNLINKED));
         }
-        self.next = self.next + 1;
+        self.next += 1;
         self.previous = Some(segment.hash.clone());
         self.open = Some((object, rest));
         Ok(Some(segment))

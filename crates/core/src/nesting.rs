@@ -139,7 +139,7 @@ mod tests {
         while let Op::Txn(Txn { mut failure, .. }) = op {
             let Some(inner) = failure.pop() else { break };
             op = inner;
-            levels = levels + 1;
+            levels += 1;
         }
         assert_eq!(levels, NESTING_MAX);
         for levels in [NESTING_MAX, 1 << 20] {

@@ -76,7 +76,7 @@ impl Disk {
             let swept = state.sweep(cursor, max_keys);
             self.delete(&swept);
             cursor = swept.next;
-            slices = slices + 1;
+            slices += 1;
         }
         slices
     }

@@ -531,7 +531,7 @@ mod tests {
             if timer.decide(TICK * tick, &view, 0.0) == ElectionAction::Campaign {
                 campaigns.push((TICK * tick).as_millis());
                 // The node has become a candidate.
-                view.term = view.term + 1;
+                view.term += 1;
                 view.is_led = false;
             }
         }

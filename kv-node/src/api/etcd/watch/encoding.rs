@@ -126,7 +126,7 @@ impl Run {
             if *next != (event.at, end + view.encoded_len(event)) {
                 break;
             }
-            count = count + 1;
+            count += 1;
             end = next.1;
         }
         // The end of a long run is taken however short it is, because the next run is likely to begin there.
