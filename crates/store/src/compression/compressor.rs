@@ -7,7 +7,7 @@ use zstd::zstd_safe::{CCtx, CDict, compress_bound};
 
 use super::{
     Coding, Dictionaries, INPUT_BYTES_MAX, LEVEL,
-    training::{Sample, Training},
+    training::{DICTIONARY_BYTES_MAX, Sample, Training},
 };
 use crate::{
     engine::{Batch, Engine},
@@ -79,7 +79,10 @@ impl Compressor {
     /// The form in which to store records.
     pub(crate) fn compress_records(&mut self, plain: &[u8]) -> (Coding, Bytes) {
         if plain.len() >= INPUT_BYTES_MIN {
-            self.training.note(plain);
+            if self.failures == 0 || plain.len() <= DICTIONARY_BYTES_MAX {
+                // A small input that does not shrink alone may do so with a dictionary. For a large one, training would be wasted.
+                self.training.note(plain);
+            }
             if let Some(skipping) = self.skipping.checked_sub(1) {
                 self.skipping = skipping;
             } else if let Some(compressed) = self.try_compress(plain, true) {
@@ -257,6 +260,15 @@ mod tests {
             (adopted.unwrap(), compressor.dictionaries.numbers().len()),
             (0, 1)
         );
+    }
+
+    #[test]
+    fn large_inputs_that_do_not_shrink_yield_no_dictionary() {
+        let engine = MemEngine::default();
+        let mut compressor = Compressor::new(Arc::default(), 16 * DICTIONARY_BYTES_MAX);
+        let large = noise(1, 2 * DICTIONARY_BYTES_MAX);
+        feed(&mut compressor, &engine, std::iter::repeat_n(large, 100));
+        assert_eq!(compressor.dictionaries.numbers().len(), 0);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use super::LEVEL;
 /// A dictionary has this part of the size of its sample …
 const DICTIONARY_PART: usize = 16;
 /// … and at most this size. For the pods of Kubernetes, larger ones compress no better.
-const DICTIONARY_BYTES_MAX: usize = 32 << 10;
+pub(super) const DICTIONARY_BYTES_MAX: usize = 32 << 10;
 /// Only the beginning of a larger input is sampled. Later parts find their matches in earlier ones.
 const INPUT_BYTES_MAX: usize = 16 << 10;
 /// One in so many inputs is kept from the training, to judge its result.
