@@ -72,7 +72,8 @@ class Side:
 def main(description: str) -> int:
     if sys.argv[1:2] == ["--kube"]:
         os.execv(sys.executable, [sys.executable, str(ROOT / "scripts/bench-kube"), *sys.argv[2:]])
-    return run(_compare, parse(description, sys.argv[1:]))
+    args = parse(description, sys.argv[1:])
+    return run(_train if args.train else _compare, args)
 
 
 def parse(description: str, words: list[str]) -> Namespace:
@@ -85,7 +86,7 @@ def parse(description: str, words: list[str]) -> Namespace:
     add("--flag", action="append", default=[])
     add("--consoles", type=at_least(0), default=0)
     add("--chart", type=Path, metavar="FILE")
-    for switch in ("--interleave", "--together", "--tls", "--users"):
+    for switch in ("--interleave", "--together", "--tls", "--users", "--train"):
         add(switch, action="store_true")
     args = parser.parse_args(_attach_node_flags(words))
     filters = args.loads or [""]
@@ -131,6 +132,23 @@ def _compare(args: Namespace) -> None:
         print(against_floor(this.floor_rows, this.results))
     if args.chart:
         args.chart.write_text(chart(other.title, other.results, this.results), encoding="utf-8")
+
+
+def _train(args: Namespace) -> None:
+    """Runs the loads on an instrumented build, first in plain text and then with TLS and users."""
+    quorate = binaries.quorate()
+    plain = Side("plain text", [str(quorate), "node"], quorate, HOST)
+    secure = Side("TLS and users", [str(quorate), "node"], quorate, OTHER_HOST, has_users=True)
+    with temporary_folder("bench") as folder:
+        _use_tls([secure], quorate, folder / "certs")
+        for side in (plain, secure):
+            progress(f"training: {side.title}")
+            with _filled_cluster(side) as cluster:
+                for load in args.loads:
+                    _measure(side, cluster, load, args.seconds)
+                # A process that is killed writes no profile.
+                for node in cluster.nodes:
+                    cluster.processes.cleanups.append(node.process.terminate)
 
 
 def _use_tls(sides: list[Side], quorate: Path, certs: Path) -> None:
