@@ -1,7 +1,10 @@
 //! Compares the voters as leaders, from the result of a connectivity check. Has no I/O and no clock.
 //!
 //! Two voters are *linked* if their probes of each other succeed in time. A leader *serves* the linked voters that have healthy disks,
-//! including itself. Leaders are ranked by how many members of healthy majorities they serve, and then by how many voters in total.
+//! including itself. A *healthy majority* is a majority of voters that have healthy disks and are all linked to each other.
+//!
+//! Leaders are ranked by how many members of healthy majorities they serve, and then by how many voters in total. A voter can therefore
+//! rank above the leader without serving more voters.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

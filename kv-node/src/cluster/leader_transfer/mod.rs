@@ -14,16 +14,18 @@
 //!
 //! # How a transfer is decided
 //!
-//! `await_successor` in `leader` runs steps 1 to 4. Times are in ticks, and are defined in [`limits`].
+//! `await_successor` in `leader` runs steps 1 to 4. The times in [`limits`] are in ticks, and a tick is a tenth of the election timeout.
 //!
 //! 1. **Detect.** At each tick, `Watchdog::tick` gets a sample of all voters. A follower is *faulty* if its replication, its heartbeats or
-//!    its calls to the leader are overdue. The leader is faulty if its disk is stalled or nearly full.
+//!    its calls to the leader are overdue, unless it reports a stalled disk, which no transfer would help. The leader is faulty if its
+//!    own disk is stalled, or is nearly full while another voter is willing to lead.
 //! 2. **Probe.** A fault starts a *connectivity check*, in which all voters probe each other and report to the leader. So does a voter with
 //!    a higher priority that has been healthy for long enough.
 //! 3. **Choose.** A voter would *serve* the voters with healthy disks that it reaches, if they are a majority. After a fault, `choose`
-//!    picks a voter that would serve more than the leader does, including a faulty follower unless the fault is the leader's own. For a
-//!    priority, it is enough to serve the same voters.
-//! 4. **Confirm.** A follower's fault must have lasted for [`limits::CONFIRMED`]. After a recent false alarm, it takes a second check.
+//!    picks a voter that ranks above the leader by the voters that it would serve (see `choice`). Unless the leader is faulty itself,
+//!    these must include a faulty follower that the leader does not serve. For a priority, it is enough to serve the same voters.
+//! 4. **Confirm.** A follower's fault must have lasted for [`limits::CONFIRMED`]. After a recent *false alarm* (overdue work although the
+//!    links proved healthy), two checks must find a better leader. Neither rule applies to the leader's own fault or to a priority.
 //! 5. **Transfer.** After a fault, the leader calls [`transfer::force`] and enters a *cooldown*, which keeps the leadership from coming
 //!    straight back. For a priority, it calls [`transfer::transfer_leader`], which waits until the successor has all entries.
 //!
@@ -92,7 +94,7 @@ struct Inner {
     health: watch::Sender<VoterHealth>,
     /// The priorities of the voters that could take over at once, while this node leads.
     ready: Mutex<BTreeMap<u64, u8>>,
-    /// While this node misses its leader: the other followers that its probes have not reached within their limit.
+    /// While a call to the leader is overdue: the other followers that its probes have not reached within their limit.
     unreached: Mutex<BTreeSet<u64>>,
     /// See `Watchdog::may_transfer`.
     may_transfer: AtomicBool,
@@ -106,6 +108,7 @@ struct Inner {
 pub(super) struct OwnFaults {
     /// The log or the store has overdue work.
     pub is_stalled: bool,
+    /// The stall has lasted long enough for a leader to transfer the leadership.
     pub is_too_stalled_to_lead: bool,
     /// A call to the leader is overdue.
     pub misses_leader: bool,

@@ -26,6 +26,7 @@ use crate::{
     },
 };
 
+/// The name of the control call that asks a voter to probe the others. It is part of the peer protocol.
 pub(super) const CHECK: &str = "survey";
 
 /// The parameters with which each voter probes the others.

@@ -12,6 +12,7 @@ use tonic::Code;
 
 use super::{DEFAULT_PRIORITY, LeaderTransfer};
 
+/// The name of the control call that polls a voter's health. It is part of the peer protocol, as are the serialized field names.
 pub(super) const CALL: &str = "standing";
 /// For how many election timeouts a call waits for a change.
 const WAIT_ELECTIONS: u32 = 30;

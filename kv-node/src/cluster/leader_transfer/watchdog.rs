@@ -100,12 +100,15 @@ pub(super) struct Watchdog {
     pause: u32,
     /// Ticks to pause after the next series of checks.
     next_pause: u32,
-    /// Ticks until a check for a priority, a check with large probes, and a postponement of lease expiry are allowed again.
+    /// Ticks until the next check for a priority is allowed.
     priority_pause: u32,
+    /// Ticks until the next check with large probes is allowed.
     large_pause: u32,
+    /// Ticks until a new fault may postpone lease expiry again.
     expiry_pause: u32,
-    /// Ticks until the last false alarm is forgotten, and until the last check that found a better leader is.
+    /// Ticks until the last false alarm is forgotten.
     false_alarm: u32,
+    /// Remaining ticks in which a check that finds a better leader counts as the second one. The two may find different voters.
     unconfirmed: u32,
 }
 
@@ -178,6 +181,7 @@ impl Watchdog {
         self.running
     }
 
+    /// The check to start at this tick. `is_new` is whether there is a fault that no check has covered.
     fn due(&self, is_new: bool, has_fault: bool) -> Option<Check> {
         // Large probes tell nothing more about a voter that does not even answer heartbeats.
         let answers = |voter: &VoterState| voter.faulty_ticks > 0 && !voter.is_late;

@@ -3,14 +3,15 @@
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | `limits` | the limits, as multiples of the election timeout |
+//! | `limits` | the limits, some in ticks and some fixed |
 //! | `local` | the progress of this node's log and store; pure |
 //! | `disk` | how long writes wait for a disk; pure |
 //! | `follower` | the progress of a follower, as its leader sees it; pure |
 //! | `link` | the state of the link to another member, from the results of `cluster::probe`; pure |
 //! | `serving` | whether this node can serve its clients |
 //!
-//! Time is counted in ticks, so a pause of the process does not count as a stall. `cluster::monitor` provides the ticks.
+//! A *tick* is a tenth of the election timeout. `local` and `disk` count the ticks of `cluster::monitor`, so a pause of the process does
+//! not count as a stall. `follower` and `link` get the time from their callers, and `serving` reads the clock.
 
 pub(crate) mod disk;
 pub(crate) mod follower;

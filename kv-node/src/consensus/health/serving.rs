@@ -29,8 +29,9 @@ pub(crate) struct ServingState {
 struct Calls {
     /// When the calls in progress began, the oldest first.
     pending: Vec<Instant>,
-    /// When the first call after the last response began, to the present leader and to any leader.
+    /// When the first call after the last response began, counting only calls to the current leader.
     unanswered: Option<Instant>,
+    /// When the first call after the last response began, even if the leader has changed since.
     unanswered_by_any: Option<Instant>,
 }
 
