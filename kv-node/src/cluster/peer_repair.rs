@@ -2,6 +2,9 @@
 //!
 //! The record of a revision is the same throughout a history and never changes, so this needs neither a leader nor a quorum. A node answers as soon
 //! as its store is open, even if that is too damaged for a start: otherwise members that are all damaged would wait for each other.
+//!
+//! This module only transports records. `node::maintenance::repair` drives the repair in a running node, and `startup::running::store` at
+//! startup. A peer refuses callers from another cluster, or whose log has a different history.
 
 use std::{fmt::Display, sync::Arc, time::Duration};
 
@@ -31,6 +34,7 @@ struct Request {
     cluster_id: u64,
     /// The requested ranges of revisions, in ascending order.
     spans: Vec<Span>,
+    /// False if the caller only needs to build its key index.
     with_values: bool,
 }
 
@@ -40,6 +44,7 @@ struct Answer {
     whole_through: Option<u64>,
     /// The records in base64; empty if none were requested.
     page: String,
+    /// The revision at which the next page starts; `None` on the last page.
     next: Option<Revision>,
 }
 
@@ -52,6 +57,7 @@ impl RepairServer {
         calls.within_history(CALL, history, self, RepairServer::answer)
     }
 
+    /// Starts serving the records of `store`.
     pub(crate) async fn offer(&self, cluster_id: u64, store: &Store) {
         *self.0.lock().await = Some((cluster_id, store.clone()));
     }
@@ -99,7 +105,7 @@ fn failed(error: impl Display) -> Status {
 /// What a peer can provide for a repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Offer {
-    /// The peer does not answer.
+    /// The peer does not answer, or refuses the call.
     Nothing,
     /// Only records, because the peer is damaged itself or has applied nothing.
     Records,

@@ -41,6 +41,7 @@ fn is_damaged(engine: &dyn Engine, key: &[u8]) -> Result<bool, StoreFault> {
     Ok(intact(read())?.is_err())
 }
 
+/// Tries to rewrite or drop one damaged piece. `Ok` does not mean that it is repaired, so the caller must verify it again.
 fn rewrite(store: &Store, live: &Live, key: Bytes) -> Result<(), StoreFault> {
     match Key::from_bytes(&key) {
         // Every batch writes the meta record, so an empty edit suffices.

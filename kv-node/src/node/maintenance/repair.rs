@@ -1,11 +1,15 @@
 //! Repairs a damaged store with records from other members, while the node keeps serving.
 //!
+//! A *piece* is one checksummed value on disk, usually a block of records. `crates/store/src/repair` describes how it is rewritten.
+//!
 //! The store registers each damaged piece that it finds. [`Repairer`] polls for such pieces, and runs a [`Round`]: the store lists the
 //! records that it needs, one peer after another is asked for them, and the store repairs the pieces with the copies. Meanwhile, the rest
 //! of the store is searched for more damage.
 //!
 //! If no peer supplies the records, the node restarts to replace its store (`startup::running::store`), but only if its own log or a peer's
 //! snapshot can rebuild all of it. Otherwise it keeps serving and retrying, because it may have the last copy of the remaining data.
+//! Only missing records that are not compacted lead to this restart, after `replace_timeout` without progress. The repair of any other
+//! damage is retried indefinitely.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -35,7 +39,7 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest pause between two attempts at the same damage.
 const RETRY_MAX: Duration = Duration::from_secs(10);
-/// Bytes verified in one step of a search for damage. Each step is followed by an equally long pause.
+/// Bytes verified in one step of a search for damage. Each step is followed by a pause as long as the step took.
 const SEARCH_SLICE_BYTES: u64 = 4 << 20;
 
 /// How to handle a store that cannot be repaired piece by piece.
@@ -144,6 +148,7 @@ impl Repairer {
         }
     }
 
+    /// Repairs damage as it is found. Returns only after requesting a restart to replace the store.
     async fn watch(&self) {
         let store = self.node.store();
         loop {

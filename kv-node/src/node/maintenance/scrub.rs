@@ -1,6 +1,6 @@
 //! Verifies the whole store slowly, after the start and then daily.
 //!
-//! The store remembers the damage that it finds, and `repair` takes care of it.
+//! The store remembers the damage that it finds, and `node::maintenance::repair` repairs it.
 
 use std::time::Duration;
 
@@ -39,7 +39,8 @@ pub(crate) async fn run(store: Store, unix_time: UnixClock) {
     }
 }
 
-/// Verifies every value, and returns their bytes, or the first damage.
+/// Verifies every value, and returns the number of bytes verified, or the first damage. Continues after damage, so that the store
+/// records all of it.
 async fn pass(store: &Store) -> Result<Result<u64, StoreFault>, JoinError> {
     let mut scrub = Scrub::default();
     let mut damage = None;
