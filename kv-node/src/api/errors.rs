@@ -77,7 +77,7 @@ pub enum ApiError {
     /// A request of an election's leader does not contain the leader's key.
     #[error("leader key missing")]
     NoLeaderKey,
-    /// `RangeStream` is asked for another order than that of the keys.
+    /// A `RangeStream` request asks for an order other than ascending by key.
     #[error("sorted stream")]
     SortedStream,
     /// The caller is not the leader of the election.

@@ -32,7 +32,7 @@ const KEY_BYTES_MAX: usize = 2 << 10;
 const VALUE_BYTES_MAX: usize = 64 << 10;
 /// A page ends with the revision at which its values reach this size. Further values of that revision are left out.
 const PAGE_BYTES_MAX: usize = 4 << 20;
-/// A time can be so far ahead of this node's clock. A later one probably has the wrong zone.
+/// How far a requested time may be ahead of this node's clock. A later time probably has the wrong time zone.
 const AHEAD_MS_MAX: u64 = 60_000;
 
 /// What to show.
@@ -64,7 +64,7 @@ pub(super) fn page(node: &Node, request: &Request) -> Result<History, StoreFault
     page.compacted = store.compacted().max(0);
     let limit = request.limit.min(LISTED_KEYS_MAX / request.keys.max(1));
     let mut bytes = 0;
-    // One more, to know whether there is another page.
+    // Fetch one extra revision to find out whether there is another page.
     for (revision, writes) in newest(store, request, page.revision, limit + 1).into_iter().rev() {
         if page.revisions.len() == limit || bytes >= PAGE_BYTES_MAX {
             page.next = Some(revision);
@@ -89,7 +89,8 @@ pub(super) fn page(node: &Node, request: &Request) -> Result<History, StoreFault
     Ok(page)
 }
 
-/// Gives the times that are shown for revisions. They do not go back where a clock has.
+/// Returns a function that gives the displayed time of a revision. These times are monotonic even if a clock
+/// was set back.
 pub(super) fn settled_times(node: &Node) -> Result<impl Fn(&Authorship) -> u64, StoreFault> {
     let now_ms = node.unix_ms();
     let clock = node.inner.times.lock().steps(node.store(), now_ms)?;
@@ -199,7 +200,7 @@ fn author(authorship: Option<Authorship>, with_addresses: bool) -> (history::Aut
     (shown, rewrite)
 }
 
-/// Where a time lies among the revisions.
+/// Finds the revisions just before and after a time.
 async fn around(session: &Session, when: When) -> Result<Around, Problem> {
     session.allow_as("revision", kv_core::Request::User).await?;
     let now_ms = session.node().unix_ms();
@@ -261,7 +262,8 @@ pub(super) async fn first_since(session: &Session, when: When) -> Result<Option<
     }
 }
 
-/// The revision, unless it is a time since 1970 without its `@`. As a bound, that would silently include everything or nothing.
+/// Rejects a revision that looks like a Unix timestamp without its `@`. Used as a bound, it would silently
+/// include everything or nothing.
 async fn unmistaken(session: &Session, revision: i64) -> Result<i64, Problem> {
     let is_future = || revision > session.node().store().revision();
     let Some(why) = time::mistaken_for_revision(revision).filter(|_| is_future()) else {

@@ -57,7 +57,7 @@ const TRACE_PREFIX: &str = "quorate/trace/";
 const MOVE_LEADER: &str = "MoveLeader";
 const SET_PRIORITY: &str = "SetLeaderPriority";
 
-/// What the routes need.
+/// The state shared by the `/v1/cluster` handlers.
 #[derive(Clone)]
 struct Cluster {
     api: Api,
@@ -163,7 +163,7 @@ async fn set_priority(
             "no_priorities",
             "the member runs a release without priorities: upgrade it first",
         ),
-        // The member may have received it.
+        // The member may have received the request, so the outcome is unknown.
         Err(_) => ApiError::from(ProposeError::TimedOut).into(),
     };
     problem.into_response()
@@ -275,7 +275,7 @@ async fn trace(State(cluster): State<Cluster>, request: Request<Body>) -> Respon
         Err(refused) => return refused,
     };
     let key = format!("{TRACE_PREFIX}{:016x}", rand::random::<u64>());
-    // In a task, so that the key is deleted even if the client disconnects.
+    // Write in a separate task, so that the key is deleted even if the client disconnects.
     let writing = {
         let cluster = cluster.clone();
         let key = key.clone();
@@ -293,7 +293,8 @@ async fn trace(State(cluster): State<Cluster>, request: Request<Body>) -> Respon
 impl Cluster {
     /// Writes a key that does not exist yet, and deletes it again.
     async fn write(&self, session: &Session, key: &str) -> Result<Write, ApiError> {
-        // After the first report, all members measure. They stop some seconds after the last one.
+        // Wait for the first report, after which all members record timings. They stop a few seconds after
+        // the last report.
         let mut reports = self.overview.watch();
         let first = reports.wait_for(Option::is_some);
         let _ = tokio::time::timeout(REPORT_WITHIN, first).await;

@@ -17,7 +17,7 @@ use crate::api::request::calls::Api;
 /// How often a watched state is checked.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The service. Everybody may call it, as `/livez`.
+/// The gRPC health service. Like `/livez`, it needs no authentication.
 pub(in crate::api) fn service(api: &Api) -> HealthServer<HealthService> {
     HealthServer::new(HealthService(api.clone()))
 }

@@ -56,7 +56,7 @@ const PATHS: [&str; 19] = [
     "gRPC: etcdserverpb.{KV,Watch,Lease,Cluster,Maintenance,Auth}, v3lockpb.Lock, v3electionpb.Election",
 ];
 
-/// The check of etcd that a member votes.
+/// The name of etcd's check that a member is a voter.
 const NON_LEARNER: &str = "non_learner";
 
 /// The operational endpoints.
@@ -211,7 +211,7 @@ async fn readyz(State(api): State<Api>, name: Option<Path<String>>, uri: Uri) ->
     answer(checks, name, &uri)
 }
 
-/// The node's own checks, and reads.
+/// The readiness checks: the node's own checks and test reads.
 async fn ready(api: &Api) -> Vec<Check> {
     let node = api.node();
     let mut checks = node.checks();
@@ -226,7 +226,7 @@ async fn ready(api: &Api) -> Vec<Check> {
             .then(|| "its data differs from that of the other members".to_owned()),
     });
     checks.push(serializable_read(api).await);
-    // Without a leader, the response is certain. If it were delayed, a probe with a short timeout would not learn the reason.
+    // Without a leader, fail immediately. Otherwise a probe with a short timeout would not learn the reason.
     let timeout = node
         .leader()
         .map_or(Duration::ZERO, |_| node.inner.read_index.probe_timeout());

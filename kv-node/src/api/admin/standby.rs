@@ -116,7 +116,7 @@ async fn change(State(api): State<Api>, request: Request<Body>) -> Response {
     let primary_term = Query::<PrimaryTerm>::try_from_uri(request.uri())
         .ok()
         .map(|Query(primary_term)| primary_term);
-    // Before the body is read: it can be large.
+    // Authorize before reading the body, which can be large.
     if let Err(refused) = session.allow(Asked::Admin).await {
         return Problem::from(refused).into_response();
     }

@@ -1,9 +1,10 @@
 //! Keeps clients away from a node until it has caught up, so that they use the other members.
 //!
-//! etcd accepts no connections until then. A node does, because it answers probes and reports its state. gRPC's libraries only get brief visits
-//! ([`StartupGate`]), and calls that they would not repeat after an error are sent back unprocessed. Other calls are turned away
-//! before they are executed, in the way that makes each kind of client try another member. The
-//! error depends on the client: etcd's Go client repeats a write after only one text, and our earlier releases after others.
+//! etcd accepts no connections until then. A node does, because it answers probes and reports its state.
+//! Connections from gRPC libraries are only kept briefly ([`StartupGate`]), and calls that they would not
+//! repeat after an error are sent back unprocessed. Other calls are rejected before they are executed, in the
+//! way that makes each kind of client try another member. The error depends on the client: etcd's Go client
+//! retries a write after only one specific error message, and our earlier releases after others.
 
 use std::{sync::Arc, time::Duration};
 
@@ -50,7 +51,7 @@ pub(crate) struct Admission {
 /// What a request needs from the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Need {
-    /// Only that it runs: the request is about this node, and another one could not answer it.
+    /// A running node: the request is about this node, so no other could answer it.
     Node,
     /// The list of members. Without a leader, the stored one is better than none: it is needed to repair the cluster.
     Members,
@@ -116,7 +117,7 @@ fn hold_timeout(path: &str, headers: &HeaderMap, node: Option<&Node>) -> Option<
     match Client::of(headers) {
         // The Go client retries all other calls after an error, and more than once, which helps while all members are starting.
         Client::EtcdGo => (Method::of_path(path) == Some(Method::RangeStream)).then_some(Duration::ZERO),
-        // The second attempt needs time, too.
+        // Leave time for the client's second attempt.
         Client::Grpc => Some(time_left(headers).map_or(START_WAIT, |left| START_WAIT.min(left / 4))),
         Client::Quorate | Client::Http => None,
     }

@@ -32,7 +32,7 @@ pub(super) enum Obstacle {
 /// The routes until Raft runs. `progress` describes what the node is waiting for.
 pub(super) fn router(progress: watch::Receiver<String>) -> Router {
     let waits_for = progress.clone();
-    // `quorate status` prints it, and has nothing else to tell while a cluster does not form.
+    // `quorate status` prints this message, which is its only information until the cluster has formed.
     let status = move || std::future::ready(starting(format!("{STARTING}: {}", *waits_for.borrow())));
     let readyz = move || {
         let what = progress.borrow().clone();

@@ -29,7 +29,7 @@ impl AuthService {
         command: AuthCommand,
     ) -> Result<Option<pb::ResponseHeader>, ApiError> {
         let what = command.to_string();
-        // Before the change, because it may affect the caller itself.
+        // Resolve the user first, because the change may affect the caller itself.
         let by = session.user().await;
         let from = session.source();
         let changed = session.propose(Command::Auth(command)).await;
@@ -77,7 +77,7 @@ impl AuthService {
         let outdated = authenticator.outdated_hash(store, &name, &password);
         let login = authenticator.login(store, from, name.clone(), password.clone());
         let token = login.await.map_err(ApiError::from).inspect_err(|refused| {
-            // People type their password as the name, so only that of a user is logged.
+            // Log the name only if the user exists, because people sometimes type their password as the name.
             let user = Some(name.as_str()).filter(|name| store.auth(|auth| auth.user(name).is_some()));
             let node = self.0.node();
             Account { node, user, from }.log("login", Some(refused), |_| {});

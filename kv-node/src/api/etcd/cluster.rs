@@ -65,7 +65,7 @@ impl ClusterService {
                 format!("member {id:x}")
             }
         };
-        // For the name in the audit log. The guard has checked the caller.
+        // Resolve the caller's name for the audit log. The guard has already authorized the call.
         let _ = session.caller().await;
         let changed = self.0.node().change_members(change, self.0.deadline()).await;
         let changed = changed.map_err(ApiError::from);

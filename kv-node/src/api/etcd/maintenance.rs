@@ -36,7 +36,7 @@ use crate::{
 /// A defragmentation waits three seconds for open snapshots.
 const ERASE_TRIES: u32 = 30;
 const ERASE_PAUSE: Duration = Duration::from_millis(100);
-/// How long it waits for entries that are committed, but not applied here.
+/// How long a defragmentation waits for committed entries to be applied on this node.
 const CATCH_UP_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The service.
@@ -150,7 +150,7 @@ impl MaintenanceService {
         (client == Client::Quorate).then(|| self.0.header(revision))
     }
 
-    /// Even if it fails, it frees as much space as it can.
+    /// Erases compacted values. Frees as much space as possible even on failure.
     async fn erase(&self) -> Result<(), ApiError> {
         for _ in 0..ERASE_TRIES {
             if self.on_store(internals::erase).await? {
@@ -265,7 +265,8 @@ impl MaintenanceService {
                 version: version.cluster(),
             })
         });
-        // A client that has read nothing for too long gets no more, and not all of them notice that the end is missing.
+        // The stream is cut off if the client stops reading for too long. End it with an error, because not
+        // all clients detect a truncated backup.
         let end = stream::once(async move {
             let why = "quorate: the backup is incomplete, because it was not read for too long";
             (!is_whole.load(Ordering::Relaxed)).then(|| Err(Status::deadline_exceeded(why)))

@@ -31,7 +31,8 @@ pub(super) async fn pieces(
     consistency: Consistency,
 ) -> Result<impl Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send + use<>, ApiError> {
     range.validate()?;
-    // Any other order is only known after reading everything. As in `Range`, a target alone asks for one.
+    // Any other order is only known after reading everything. As in `Range`, a sort target without a sort
+    // order also requests sorting.
     if range.sort_target != SortTarget::Key || range.sort_order == SortOrder::Descend {
         return Err(ApiError::SortedStream);
     }

@@ -77,7 +77,7 @@ pub(super) fn method_not_allowed(method: &Method) -> Response {
 
 /// The response of a method that returns a single message.
 pub(super) async fn one(mut answers: Answers, api: &Api, source: Source) -> Result<Response, Status> {
-    // The turn comes first, because the message is only encoded, and takes memory, when it is read.
+    // Acquire the permit first, because reading the message encodes it, which allocates memory.
     let _turn = api.turns().take_for(source, answers.bytes()).await;
     let message = answers.next().await?;
     let message = message.ok_or_else(|| Status::internal("quorate: the service returned no response"))?;

@@ -75,7 +75,7 @@ fn drop_unknown(desc: &MessageDescriptor, value: &mut Value) {
     }
 }
 
-/// Converts an ID as the command line prints it, unless it is also a decimal number.
+/// Converts a hexadecimal ID, as the CLI prints it, to decimal. An ID with only digits is taken as decimal.
 fn to_decimal(kind: &Kind, value: &mut Value) {
     let hexadecimal = value.as_str().filter(|text| text.contains(char::is_alphabetic));
     match (hexadecimal.and_then(kv_process::numbers::id), kind) {
@@ -102,7 +102,8 @@ pub(super) fn write(message: &DynamicMessage, text: &mut Vec<u8>) -> Result<(), 
 #[derive(Default)]
 pub(super) struct Splitter {
     pending: Vec<u8>,
-    /// How much of it has been returned. Removing each object at once would take quadratic time if a large part has many.
+    /// Number of bytes of `pending` that have been returned. Removing each object at once would take
+    /// quadratic time if a large part has many.
     returned: usize,
     looked_at: usize,
     depth: usize,

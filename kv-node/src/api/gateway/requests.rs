@@ -21,7 +21,7 @@ pub(super) type Requests = BoxStream<'static, DynamicMessage>;
 /// Resolves to an error if the body is invalid; otherwise it never resolves.
 pub(super) type BodyFailure = BoxFuture<'static, Status>;
 
-/// For a body with a single message.
+/// Wraps a single message as a request stream.
 pub(super) fn one(message: DynamicMessage) -> (Requests, BodyFailure) {
     (
         stream::once(std::future::ready(message)).boxed(),
@@ -32,9 +32,9 @@ pub(super) fn one(message: DynamicMessage) -> (Requests, BodyFailure) {
 /// Size limits for a body that is parsed while it arrives.
 #[derive(Clone, Copy)]
 pub(super) struct Limits {
-    /// For a message.
+    /// Maximum size of a JSON message.
     pub(super) json_bytes: usize,
-    /// For the part of a message that waits for the next piece of the body.
+    /// Maximum size of an incomplete message that is buffered until more of the body arrives.
     pub(super) incomplete_bytes: usize,
 }
 
@@ -48,7 +48,7 @@ pub(super) async fn first(
     message.ok_or_else(|| Status::cancelled("the request body is incomplete"))
 }
 
-/// For a body that is parsed while it arrives.
+/// Parses a body into messages as it arrives.
 pub(super) fn stream(body: Body, desc: MessageDescriptor, limits: Limits) -> (Requests, BodyFailure) {
     let (report, reported) = oneshot::channel();
     let body_failure = async move {

@@ -34,7 +34,7 @@ use crate::{
 
 /// Reads up to this size are in the first lane. It is more than the largest value with the default limit for requests.
 const MEDIUM_BYTES: usize = 2 << 20;
-/// The first lane has one part in this many of the memory.
+/// The lane for medium reads gets the total memory divided by this number.
 const MEDIUM_PART: usize = 4;
 /// How long a request waits at most: Kubernetes' timeout for a list.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -57,7 +57,7 @@ impl Encoding {
     /// How many times the keys and values are in memory while the response is built.
     fn copies(self) -> usize {
         match self {
-            // As they were read, and encoded.
+            // One copy as read from the store, and one encoded.
             Encoding::Binary => 2,
             // The gateway decodes them again, and base64 is larger.
             Encoding::Json => 4,
@@ -163,7 +163,7 @@ pub(in crate::api) struct Admission {
 }
 
 impl Admission {
-    /// Shares out this many bytes. The gauge counts the requests that wait.
+    /// Creates admission control with a budget of `bytes`. The gauge counts waiting requests.
     pub(in crate::api) fn new(bytes: usize, waiting: Gauge) -> Admission {
         let medium = bytes / MEDIUM_PART;
         Admission {
@@ -244,7 +244,7 @@ impl Lane {
             .place(peer.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)), claim.cost())
     }
 
-    /// Reserves memory if that overtakes nobody.
+    /// Reserves memory without waiting, unless other requests are queued or the claim is oversized.
     fn try_reserve(&self, claim: &Claim) -> Option<Reservation> {
         if self.waiting.load(Relaxed) > 0 || self.is_oversized(claim) {
             return None;
@@ -408,7 +408,7 @@ mod tests {
             assert_eq!(began.elapsed().as_millis(), ms, "{given}");
         }
         drop((waiting(&admission, claim(1, 1), LIST), held));
-        // Requests that have left are not in the way.
+        // Requests that have left the queue do not block others.
         admitted(&admission, LIST);
     }
 }

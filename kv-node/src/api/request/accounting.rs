@@ -20,12 +20,12 @@ pub(in crate::api) struct Account<'a> {
     pub(in crate::api) from: Source,
 }
 
-/// What a transaction is for, if the node has made it for a client.
+/// The operation for which the node generated a transaction on behalf of a client.
 #[derive(Clone, Copy)]
 pub(in crate::api) struct Purpose<'a> {
     pub(in crate::api) action: &'static str,
     pub(in crate::api) detail: &'a str,
-    /// What follows the author's address in the history.
+    /// The suffix that is appended to the author's address in the history.
     pub(in crate::api) mark: &'a str,
 }
 
@@ -75,7 +75,7 @@ impl<'a> Account<'a> {
         audit.log(self.node.unix_ms(), line);
     }
 
-    /// Notes a request that reads keys. It is logged if it is denied, or if reads are.
+    /// Records a read request. The audit log gets it if it is denied or if reads are audited.
     pub(in crate::api) fn read(&self, action: &str, keys: KeyRange<'_>, error: Option<&ApiError>) {
         let (key, range_end) = match keys {
             KeyRange::One(key) => (key, &[][..]),
@@ -137,7 +137,8 @@ impl<'a> Account<'a> {
     }
 }
 
-/// A write that has no line yet. If its client goes away, it may still be executed, so it gets one when this is dropped.
+/// A write that is not in the audit log yet. It is logged on drop, because it may be executed even if its
+/// client disconnects.
 pub(in crate::api) struct PendingWrite<'a>(Option<(Account<'a>, Option<Purpose<'a>>, &'a Command)>);
 
 impl PendingWrite<'_> {

@@ -67,7 +67,7 @@ const REWRITES_MAX: usize = 2;
 
 /// How long a sweep waits for open snapshots: less than the 5 s after which clients usually time out.
 const READER_WAIT_MAX: Duration = Duration::from_secs(3);
-/// How often it checks whether they are still open.
+/// How often a sweep checks for open snapshots.
 const READER_PAUSE: Duration = Duration::from_millis(50);
 
 /// How much larger than the limit for requests a message can be and still be read, so that a request slightly over
@@ -259,7 +259,7 @@ impl Api {
         self.turn(&self.0.rewrites).await
     }
 
-    /// Waits until another import may be read. A slow client must not hold a turn to rewrite meanwhile.
+    /// Waits until another import may be read. A slow client must not hold a rewrite permit meanwhile.
     pub(in crate::api) async fn turn_to_upload(&self) -> Result<SemaphorePermit<'_>, ApiError> {
         self.turn(&self.0.uploads).await
     }
@@ -313,7 +313,7 @@ impl Api {
     ) -> Result<(i64, RangeResult), ApiError> {
         let store = self.0.node.store();
         Operations::get().ranged();
-        // Even with a limit, a filter or an order can take a visit of all keys.
+        // Even with a limit, a filter or sort order can require scanning all keys.
         let is_scan = !range.range_end.is_empty();
         let timed = |admit: Admit<'_>| {
             let began = std::time::Instant::now();

@@ -30,7 +30,7 @@ impl Client {
         } else if headers.contains_key(USER_AGENT) {
             Client::Grpc
         } else {
-            // The libraries for gRPC name themselves. No release of ours does.
+            // Other gRPC libraries identify themselves in the user agent. No release of our client does.
             Client::Quorate
         }
     }

@@ -30,8 +30,9 @@ pub(in crate::api) async fn guard(State(api): State<Api>, request: Request, next
     let session = api.session_of(request.headers(), request.extensions());
     let action = Method::of_path(request.uri().path()).map_or("request", Method::name);
     let (allowed, request) = if matches!(asked, Asked::Admin) {
-        // The message must be there: otherwise a client could begin a call, and complete it after it has lost the role or, on a member
-        // that is still joining, after the member has learned that authentication is enabled.
+        // Read the whole message before authorizing. Otherwise a client could begin a call, and complete it
+        // after it has lost the role or, on a member that is still joining, after the member has learned that
+        // authentication is enabled.
         let (head, body) = request.into_parts();
         let message = match whole(body, api.message_bytes_max(), api.deadline()).await {
             Ok(message) => message,

@@ -38,7 +38,8 @@ impl LeaderWait {
         }
     }
 
-    /// Until when an operation that `began` then waits for a leader. `longest` is the time for which etcd would hold it.
+    /// The deadline until which an operation that started at `began` waits for a leader. `longest` is how
+    /// long etcd would wait.
     pub(in crate::api) fn until(self, began: Instant, longest: Duration) -> Instant {
         let (from, wait) = match (self.client, self.timeout) {
             (Client::Quorate | Client::Http, _) => (began, Duration::ZERO),

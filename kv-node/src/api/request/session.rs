@@ -79,7 +79,7 @@ struct PresentedToken {
     caller: OnceLock<Caller>,
 }
 
-/// Measures a request, if somebody watches the cluster.
+/// Measures a request while the cluster overview has a subscriber.
 struct Measured<'a> {
     meter: &'a Meter,
     started: Option<Instant>,
@@ -273,7 +273,7 @@ impl Session {
         if bytes <= self.node().limits().max_request_bytes {
             return Ok(());
         }
-        // For the name in the audit log. The error is the same without one.
+        // Resolve the caller's name for the audit log. A failure does not change the returned error.
         let _ = Box::pin(self.caller()).await;
         self.account()
             .log("write", Some(&ApiError::RequestTooLarge), |_| {});

@@ -21,7 +21,7 @@ struct LevelPage {
     revision: i64,
     /// Keys without the delimiter after the prefix.
     items: Vec<Name>,
-    /// The common beginnings of all other keys.
+    /// The common prefixes of all other keys.
     prefixes: Vec<Name>,
     more: bool,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -63,7 +63,7 @@ pub(super) async fn get(api: &Session, head: &Parts) -> Result<Response, Problem
         return level::get(api, from, delimiter, &query, consistency).await;
     }
     let mut claim = Claim::new(api.source(), &head.headers, &head.extensions, Encoding::Json);
-    // A page ends with the piece that fills it, and that with a whole value.
+    // A page can exceed its limit by one piece, and a piece by one value.
     claim.hold_at_most(PAGE_BYTES_MAX + PIECE_BYTES + api.node().limits().max_request_bytes);
     let found = page(api, &mut claim, &from, &query, consistency).await?;
     let turn = api.turns().take_for(api.source(), found.bytes).await;

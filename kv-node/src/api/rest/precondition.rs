@@ -59,9 +59,9 @@ impl Precondition {
 /// A write of a single key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Write {
-    /// Sets it.
+    /// Sets the key.
     Put(Put),
-    /// Deletes it.
+    /// Deletes the key.
     Delete(DeleteRange),
 }
 

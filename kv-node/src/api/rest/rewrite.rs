@@ -77,7 +77,7 @@ pub(super) async fn serve(State(api): State<Api>, request: Request<Body>) -> Res
 async fn run(api: &Api, request: Request<Body>) -> Result<Report, Problem> {
     let (head, body) = request.into_parts();
     let session = &api.session_of(&head.headers, &head.extensions);
-    // Before anything is read: that can be much.
+    // Authorize before reading anything, because the input can be large.
     session.allow(Asked::User).await?;
     if head.uri.path() == "/v1/import" {
         return import(session, &head.uri, body).await;
@@ -155,7 +155,7 @@ async fn undo(session: &Session, query: Query) -> Result<Report, Problem> {
     }
 }
 
-/// Takes back one of the revisions that belong with this one. Here, `from` is a revision.
+/// Undoes one part of the multi-part rewrite that a revision belongs to. Here, `from` is a revision.
 async fn undo_next_part(
     session: &Session,
     (revision, later): (i64, Later),

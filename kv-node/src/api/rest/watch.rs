@@ -32,7 +32,7 @@ use crate::{
 
 /// How long a client waits before it reconnects.
 const RECONNECT_AFTER: Duration = Duration::from_millis(250);
-/// How often an idle watch is told how far it is. This also keeps proxies from closing it.
+/// How often an idle watch is sent its current position. This also keeps proxies from closing it.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
 type Messages = Box<dyn Iterator<Item = Message> + Send>;
@@ -45,7 +45,7 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
         Query::parse(&head.uri, &["watch", "rev", "prev", "consistency"])?
     };
     let interest = interest(key, query.prefix.clone().unwrap_or_default());
-    // A browser reconnects with its first URL, so the header comes first.
+    // A browser reconnects with its first URL, so the header takes precedence.
     let resumed = next_after_last_event(&head.headers)?;
     let from = match resumed {
         None => query

@@ -21,25 +21,26 @@ pub(super) enum Guard {
 /// A revision, and a key that it has written.
 pub(super) type Written = (i64, Bytes);
 
-/// A transaction in the making.
+/// A transaction under construction.
 #[derive(Debug)]
 pub(super) struct Draft {
     txn: Txn,
     bytes: usize,
-    /// The revision that it was planned at.
+    /// The revision at which the transaction was planned.
     revision: i64,
     rest: Option<Rest>,
     newest: Option<Written>,
 }
 
-/// The part of a guarded range that has no comparison yet. Those of single keys notice deletions, and those of ranges new keys.
+/// The part of a guarded range that has no comparison yet. Single-key comparisons detect deletions, and range
+/// comparisons detect new keys.
 #[derive(Debug)]
 struct Rest {
     start: Bytes,
     end: Bytes,
-    /// Whether it begins with keys that have leases.
+    /// Whether the remaining range begins with leased keys.
     is_leased: bool,
-    /// The last key of it without a lease.
+    /// The last key without a lease in the remaining range.
     last: Option<Bytes>,
 }
 
@@ -106,7 +107,8 @@ impl Draft {
         Ok(())
     }
 
-    /// Begins a stretch of keys with leases right after the previous key. Locks and their like come and go, and none is a conflict.
+    /// Starts a range of leased keys right after the previous key. Leased keys such as locks are short-lived,
+    /// and do not count as conflicts.
     fn begin_leased(&mut self) -> Result<(), RewriteError> {
         if let Some(last) = self.rest.as_mut().and_then(|rest| rest.last.take()) {
             self.close(after(&last))?;
@@ -117,7 +119,7 @@ impl Draft {
 
     /// Moves on to a key that has a guard of its own. With `is_exempt`, no range contains it.
     fn pass(&mut self, key: &Bytes, is_exempt: bool) -> Result<(), RewriteError> {
-        // Nothing lies before the start, and as an end, the first of all keys would mean "no end".
+        // No key precedes the start of the range, and the smallest key would mean "unbounded" as a range end.
         if self
             .rest
             .as_ref()
@@ -148,7 +150,7 @@ impl Draft {
         rest.last = None;
         let range_end = match KeyRange::new(&key, &end) {
             KeyRange::Nothing => return Ok(()),
-            // A permission for one key covers no range.
+            // Compare a single key, because a permission for one key does not cover a range.
             _ if end == after(&key) => Bytes::new(),
             _ => end,
         };

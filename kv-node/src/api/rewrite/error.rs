@@ -9,7 +9,7 @@ use crate::{
     node::features::NOT_UPGRADED,
 };
 
-/// How much of a key a message has.
+/// Maximum number of bytes of a key that an error message quotes.
 const QUOTED_BYTES_MAX: usize = 2 << 10;
 
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub(super) enum RewriteError {
         at: i64,
         is_part: bool,
     },
-    /// A key was written each time while the transaction was on its way, perhaps this one.
+    /// Every attempt conflicted with a concurrent write. Holds a key that may have caused the conflict.
     Overtaken(Option<Bytes>),
     Compacted {
         oldest: i64,
@@ -98,7 +98,7 @@ pub(in crate::api) fn too_large() -> Problem {
     Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too_many_changes", message)
 }
 
-/// A key for a message.
+/// Quotes a key for an error message.
 pub(super) fn quoted(key: &[u8]) -> String {
     let key = &key[..key.len().min(QUOTED_BYTES_MAX)];
     match str::from_utf8(key) {

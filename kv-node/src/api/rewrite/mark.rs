@@ -17,7 +17,7 @@ const PART_OF: &str = "part_of";
 /// Authors that are read at a time.
 const AUTHORS_PER_READ: usize = 256;
 
-/// What to append to the address.
+/// The mark to append to the author's address.
 pub(super) fn suffix(rewrite: &Rewrite, options: &Options) -> String {
     let revision = match rewrite {
         Rewrite::Undo { revision, .. } | Rewrite::Revert { to: revision, .. } => {

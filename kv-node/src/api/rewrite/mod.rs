@@ -39,7 +39,7 @@ use super::{
 };
 use crate::format::protocol::Feature;
 
-/// How often a rewrite is planned if other writes overtake it.
+/// Maximum number of attempts at a rewrite that conflicts with concurrent writes.
 const ATTEMPTS_MAX: usize = 10;
 
 /// Runs a rewrite with the permissions of the caller.

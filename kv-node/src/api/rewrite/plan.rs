@@ -24,7 +24,8 @@ pub(super) struct Planned {
     pub(super) newest: Option<Written>,
 }
 
-/// Compares the keys, as they are now, with what they should become. `began` is the revision of an attempt that was overtaken.
+/// Compares the keys, as they are now, with what they should become. `began` is the revision of an earlier
+/// attempt that failed with a conflict.
 pub(super) fn plan(
     store: &Store,
     caller: &Caller,
@@ -66,7 +67,7 @@ fn guarded_range(rewrite: &Rewrite) -> Option<(Bytes, Bytes)> {
     }
 }
 
-/// What a key should be.
+/// The target state of a key.
 #[derive(Debug)]
 enum Target {
     /// The key is already in its target state, so its value need not be read.
@@ -86,7 +87,7 @@ struct Planner<'a> {
     store: &'a Store,
     rewrite: &'a Rewrite,
     options: &'a Options,
-    /// A key that was written after this revision has overtaken an attempt.
+    /// A key written after this revision has conflicted with an earlier attempt.
     began: i64,
     draft: Draft,
     reporter: Reporter,
@@ -216,7 +217,7 @@ impl Planner<'_> {
         })
     }
 
-    /// What to do about it, if a key was written after the revision to undo.
+    /// The conflict policy for a key, if it was written after the revision to undo.
     fn later_change(&self, candidate: &Candidate<'_>) -> Result<Option<Later>, RewriteError> {
         let &Rewrite::Undo { revision, later } = self.rewrite else {
             return Ok(None);
@@ -224,7 +225,8 @@ impl Planner<'_> {
         if candidate.last_write <= revision {
             return Ok(None);
         }
-        // If the revision has given the key a lease, the end of that lease is a part of the mistake.
+        // If the undone revision attached a lease to the key, a deletion by that lease does not count as a
+        // later change.
         let mistake = self.store.with_state(|state| {
             let trail = Trail::of(state, &candidate.key);
             let writes = trail.writes_through(candidate.last_write) - trail.writes_through(revision);
@@ -275,7 +277,8 @@ impl Planner<'_> {
         })
     }
 
-    /// A key that is not written must not stop the transaction because it is busy, but only if it ceases to be what it should be.
+    /// The guard for a key that the rewrite does not write. Concurrent writes should fail the transaction
+    /// only if they move the key out of its target state.
     fn guard_of_unchanged(
         &self,
         candidate: &Candidate<'_>,
@@ -293,7 +296,8 @@ impl Planner<'_> {
         match (target, current) {
             _ if may_change => Guard::None,
             (Target::Spared, _) => Guard::Leased,
-            // Comparing values makes every member read them, so only keys that have proved busy get that.
+            // Comparing values makes every member read them, so do it only for keys that were written since
+            // the earlier attempt.
             (_, Some(kv)) if candidate.last_write > self.began => Guard::Value(kv),
             _ => Guard::Revision,
         }

@@ -6,11 +6,11 @@ use kv_proto::rewrite::{Change, Data, Report};
 use kv_store::{Store, StoreFault};
 use kv_values::internals::{diff, title};
 
-/// Maximum number of keys that a report lists …
+/// Maximum number of keys that a report lists.
 pub(in crate::api) const REPORTED_KEYS_MAX: usize = 100;
-/// … how much it shows of each key and value …
+/// Maximum number of bytes that a report shows of each key and value.
 const REPORTED_BYTES_MAX: usize = 2 << 10;
-/// … and of all differences.
+/// Maximum total size of the diffs in a report.
 const DIFFS_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub(super) enum Action {
 pub(super) struct Listed {
     pub(super) action: Action,
     pub(super) key: Bytes,
-    /// Where its value is. It is read only if the key is among those that are listed.
+    /// The revision of the current value, which is read only if the report lists the key.
     pub(super) before: Option<Revision>,
     pub(super) after: Option<Bytes>,
     /// The revision of a change since the revision to undo.

@@ -5,7 +5,7 @@ use kv_core::internals::Selector;
 
 use super::error::quoted;
 
-/// What keys should become.
+/// The operation, which defines the target state of the keys.
 #[derive(Debug)]
 pub(in crate::api) enum Rewrite {
     /// The keys of this revision become what they were before it.
@@ -17,7 +17,7 @@ pub(in crate::api) enum Rewrite {
         /// Ordered by key, and without duplicates.
         entries: Vec<Entry>,
         pruned: Option<Selector>,
-        /// Whether they are what the keys were in a backup or an archive.
+        /// Whether the entries come from a backup or an archive.
         is_restore: bool,
     },
 }
@@ -42,7 +42,8 @@ impl Rewrite {
         }
     }
 
-    /// What it is about, for the audit log. A refusal can come before the keys are known.
+    /// Describes the target of the rewrite for the audit log. A rewrite can be rejected before its keys are
+    /// known.
     pub(super) fn subject(&self) -> String {
         match self {
             Rewrite::Undo { revision, .. } => format!("revision {revision}"),
@@ -70,9 +71,9 @@ pub(in crate::api) struct Options {
     pub(in crate::api) listed: usize,
     /// Identifies the rewrite that this part belongs to, see [`kv_proto::history::Mark::part_of`].
     pub(in crate::api) part_of: Option<i64>,
-    /// The revision that the mark names, if the undo of one part stands for that of all.
+    /// The revision to name in the mark when all parts of a multi-part rewrite are undone.
     pub(in crate::api) undone: Option<i64>,
-    /// Only some of the keys.
+    /// Restricts the rewrite to one part of the keys.
     pub(in crate::api) part: Option<Part>,
 }
 
@@ -89,6 +90,6 @@ pub(in crate::api) struct Part {
 pub(in crate::api) struct Entry {
     pub(super) key: Bytes,
     pub(super) value: Bytes,
-    /// Without one, the key keeps the lease that it has.
+    /// The lease to attach. With `None`, the key keeps its current lease.
     pub(super) lease: Option<i64>,
 }

@@ -17,7 +17,7 @@ use super::{
 
 /// Keys visited at a time, while the state is locked.
 const KEYS_PER_SLICE: usize = 1024;
-/// What a key counts in a part besides its bytes: applying it takes about as long as copying these.
+/// Per-key overhead in the size of a part: applying a key takes about as long as copying this many bytes.
 const KEY_COST_BYTES: usize = 256;
 
 /// A key that may have to change.
@@ -33,10 +33,10 @@ pub(super) struct Candidate<'a> {
 /// Where a key's new value comes from.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Source<'a> {
-    /// What it was; `None` if it did not exist.
+    /// The key's earlier value; `None` if it did not exist.
     Earlier(Option<Stored>),
     Given(&'a Entry),
-    /// A pruning import does not have it.
+    /// The key is missing from an import that prunes.
     Surplus,
 }
 
@@ -104,7 +104,7 @@ impl Selecting<'_> {
         };
         if self.part.is_none() {
             for key in self.written_at(revision)? {
-                // Before any error names a key.
+                // Check the permission first, because later errors reveal the key.
                 self.may_read(KeyRange::One(&key))?;
                 self.add(
                     selection,
@@ -158,7 +158,7 @@ impl Selecting<'_> {
         let selected = |key: &[u8], trail: Trail<'_>| {
             let earlier = trail.at(to);
             let now = trail.at(self.now);
-            // One revision for all keys also depends on those that stay. A part does not.
+            // An atomic rewrite also depends on the unchanged keys. A rewrite in parts does not.
             let matters = earlier != now || (now.is_some() && self.part.is_none());
             (matters && keys.contains(key)).then(|| self.candidate(key, trail, Source::Earlier(earlier)))
         };
@@ -235,7 +235,8 @@ impl Selecting<'_> {
         !selection.is_full
     }
 
-    /// Passes what `pick` makes of the keys of a range, as far as they belong to the part, to `take`, until that returns false.
+    /// Maps each key that is in both the range and the part with `pick`, and passes the results to `take`
+    /// until it returns false.
     fn walk<'r>(
         &self,
         start: &[u8],

@@ -131,7 +131,7 @@ struct Check<'a> {
     caller: &'a Caller,
     entry_bytes_max: usize,
     keys: usize,
-    /// What the transaction takes at least.
+    /// A lower bound on the size of the transaction.
     bytes: usize,
     refusal: Option<Problem>,
 }

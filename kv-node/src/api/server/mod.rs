@@ -139,7 +139,7 @@ pub struct ListenError {
     pub address: String,
     /// The flag that sets it.
     pub flag: &'static str,
-    /// Why.
+    /// The cause.
     pub source: io::Error,
 }
 

@@ -87,7 +87,7 @@ async fn serve(stream: AnyStream, call: SocketCall, client: IpAddr, memory: Room
         biased;
         code = respond => code,
         code = receive(source, messages, &received) => code,
-        // Last, because receiving may take the place.
+        // Polled last, because receiving may create the memory reservation.
         () = poll_fn(|context| received.lock().poll_lost(context)) => CloseCode::Again,
     };
     let reason = "".into();
@@ -133,7 +133,7 @@ async fn send(
     client: IpAddr,
     memory: &Room,
 ) -> CloseCode {
-    // Only responses with a single message have one.
+    // Only responses with a single message have a reservation.
     let reservation = Reservation::take_over(response.extensions_mut());
     let mut lines = response.into_body().into_data_stream();
     while let Some(Ok(mut rest)) = lines.next().await {
@@ -167,7 +167,7 @@ async fn send(
 struct Received {
     /// Bytes that have arrived since the last complete message.
     incomplete: usize,
-    /// The place and its size.
+    /// The memory reservation and its size in bytes.
     place: Option<(Place, usize)>,
 }
 

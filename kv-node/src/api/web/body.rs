@@ -11,9 +11,9 @@ use tokio::time::Instant;
 const DISCARD_BYTES_MAX: usize = 16 << 20;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A body that arrives at this rate may take longer than a request …
+/// Minimum transfer rate at which a body may take longer than the request timeout.
 const BYTES_PER_SECOND_MIN: usize = 8 << 10;
-/// … unless it stands still for this long.
+/// Maximum time without progress for a body that takes longer than the request timeout.
 const STANDSTILL_MAX: Duration = Duration::from_secs(5);
 
 /// Why a body could not be read.
@@ -27,7 +27,8 @@ pub(in crate::api) enum BodyError {
     TimedOut,
 }
 
-/// Reads a complete body. What has arrived extends the deadline, so a slow link is enough, but a client that trickles is not.
+/// Reads a complete body. Received bytes extend the deadline, so a slow link succeeds, but a client below the
+/// minimum rate times out.
 pub(in crate::api) async fn whole(
     mut body: Body,
     bytes_max: usize,

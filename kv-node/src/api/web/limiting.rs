@@ -71,7 +71,8 @@ fn ignored(request: &Request) -> Option<String> {
     names.any(is_dry_run).then(|| "a dry run".to_owned())
 }
 
-/// For a write that takes all its parameters from the query. Libraries send `{}` or `null` if they have nothing to say.
+/// Rejects a body on a write that takes all its parameters from the query. Accepts `{}` and `null`, which
+/// libraries send as an empty body.
 pub(in crate::api) async fn refuse_body(body: Body, deadline: Instant) -> Result<(), Problem> {
     match body::whole(body, EMPTY_BYTES_MAX, deadline).await {
         Ok(body) if matches!(body.trim_ascii(), b"" | b"{}" | b"null") => Ok(()),

@@ -40,7 +40,7 @@ const COPIED_BYTES: usize = 16 << 10;
 /// Responses that are ready at the same time.
 pub(super) struct Batch {
     pub(super) answers: VecDeque<Answer>,
-    /// Whether the watches have trouble keeping up with the writes.
+    /// Whether the watches are lagging behind the writes.
     pub(super) is_late: bool,
 }
 

@@ -24,7 +24,7 @@ use crate::{
 
 /// The number of the field `events` in a `WatchResponse`.
 const EVENTS_FIELD: u32 = 11;
-/// Fewer bytes than this are not worth a frame of their own.
+/// Minimum size of a slice that is sent as a separate HTTP/2 frame.
 pub(super) const SLICE_BYTES_MIN: usize = 8 << 10;
 /// Memory for the runs that are kept, in bytes.
 const RUNS_BYTES_MAX: usize = 4 << 20;
@@ -149,7 +149,7 @@ type RunKey = (View, Revision);
 #[derive(Default)]
 struct Runs {
     by_start: BTreeMap<RunKey, Arc<Run>>,
-    /// The oldest first, including those that have been replaced.
+    /// The runs, oldest first, including those that have been replaced.
     by_age: VecDeque<(RunKey, Arc<Run>)>,
     bytes: usize,
 }

@@ -417,7 +417,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
 
 impl<R> Drop for WatchStream<R> {
     fn drop(&mut self) {
-        // The client cancelled it, unless it was notified of the end.
+        // Count the stream as cancelled by the client, unless the server has ended it.
         if !self.ended {
             self.call.end(Code::Cancelled);
         }
