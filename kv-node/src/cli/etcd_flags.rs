@@ -278,7 +278,7 @@ impl EtcdFlags {
                 continue;
             };
             match flag.otherwise {
-                // Without the value, which can be a password.
+                // Omit the value, which can be a password.
                 Unsupported::NoEffect(why) => warnings.push(format!("--{name} has no effect: {why}")),
                 Unsupported::Refused(why) => {
                     // Whoever knows the token or the URL of a discovery can join the cluster.
@@ -289,7 +289,7 @@ impl EtcdFlags {
             }
         }
         if !warnings.is_empty() {
-            // In one line, because the log limits how often a warning repeats.
+            // Log a single line, because repeated warnings are rate-limited.
             tracing::warn!("{}", warnings.join(". "));
         }
         Ok(())

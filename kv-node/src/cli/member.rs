@@ -106,7 +106,8 @@ impl Args {
                 .iter()
                 .any(|(other, urls)| other != name && urls.contains(&url))
             {
-                // etcd exits. But the other members can be a quorum, and earlier releases started.
+                // etcd exits here. Only warn, because the other members can form a quorum, and earlier
+                // releases accepted this.
                 tracing::warn!(
                     "--initial-cluster has duplicate url {url}: only one of these members can run"
                 );

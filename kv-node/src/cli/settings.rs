@@ -108,7 +108,7 @@ pub struct Settings {
     pub free_inodes: fn(&std::path::Path) -> Option<u64>,
     /// Whether the node probes its links and logs findings. Only simulations do without.
     pub diagnoses: bool,
-    /// What the data directory is to remember of the flags.
+    /// The flags to persist in the data directory.
     pub(crate) to_remember: Option<LastStart>,
 }
 

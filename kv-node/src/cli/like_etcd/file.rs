@@ -13,7 +13,7 @@ use super::{
 };
 use crate::cli::{etcd_flags, remembered::EXTENSION, stray};
 
-/// Sections, and what their flags begin with.
+/// Section names, and the prefixes of their flags.
 const SECTIONS: [(&str, &str); 3] = [
     ("client-transport-security", ""),
     ("peer-transport-security", "peer-"),
@@ -379,7 +379,7 @@ mod tests {
             ),
             ("snapshot-count: 10_000", "--snapshot-count=10000"),
             ("snapshot-count: 0x10", "--snapshot-count=16"),
-            // Helm writes large numbers so.
+            // Helm writes large numbers in scientific notation.
             (
                 "quota-backend-bytes: 8.589934592e+09",
                 "--quota-backend-bytes=8589934592",
