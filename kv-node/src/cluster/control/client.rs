@@ -213,7 +213,7 @@ impl ControlClient {
         }
     }
 
-    /// `; URL: why` for the first of these peers that do not answer.
+    /// Formats `; URL: cause` for the first few of these peers that do not answer.
     pub(crate) fn failures(&self, peer_urls: &[String]) -> String {
         let logged = self.logged.lock();
         let urls = peer_urls.iter().filter_map(|url| url.split('#').next());

@@ -43,7 +43,7 @@ pub(super) struct Answer {
 }
 
 impl Answer {
-    /// Leaves all leases to the log.
+    /// An answer that defers all leases to the log and the replicated state.
     pub(super) fn left_to_log(ids: &[i64]) -> Answer {
         Answer {
             values: vec![None; ids.len()],

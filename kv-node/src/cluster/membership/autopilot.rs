@@ -194,7 +194,7 @@ impl Roster {
         peers.filter(|(_, peer)| peer.votes)
     }
 
-    /// Whether a quorum responds. That keeps the leader in office, even if nothing can be committed.
+    /// Whether a quorum responds. That preserves the leadership, even if nothing can be committed.
     pub(crate) fn quorum_responds(&self) -> bool {
         self.voters().filter(|(_, peer)| peer.answers).count() >= quorum(self.voters().count())
     }

@@ -20,7 +20,7 @@ const DECISIONS_MAX: usize = 32;
 /// A membership change that autopilot attempted, or that a leaving member requested.
 #[derive(Debug, Clone)]
 pub(super) struct Decision {
-    /// When the change began, since 1970.
+    /// When the change began, as Unix time.
     pub(super) at: Duration,
     pub(super) action: Action,
     /// The names of the members concerned, some of which may have been removed.

@@ -139,7 +139,7 @@ impl Peer {
 /// All members as the leader sees them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Roster {
-    /// By id.
+    /// The members, by ID.
     pub peers: BTreeMap<u64, Peer>,
     /// Maximum number of learners that clients may add.
     pub learners_max: usize,
