@@ -1,8 +1,9 @@
-//! Lets a follower tell its leader whether anybody waits there for commits.
+//! Lets a follower tell its leader whether any of its clients is waiting for commits.
 //!
-//! After a lone write, the leader announces the commit in a request of its own, which wakes each follower once more. A follower without
-//! clients can as well learn it with the next entry. It says so with a *notice* among its responses to AppendEntries, and
-//! [`super::flow`] acts on that. Notices only decide when a request is sent, so nothing is unsafe if one is late.
+//! After an isolated write, the leader announces the commit in a request of its own, which wakes each
+//! follower once more. A follower without clients can learn the commit index from the next entry instead. It
+//! reports this with a *notice* among its responses to AppendEntries, and [`super::flow`] acts on that.
+//! Notices only decide when a request is sent, so nothing is unsafe if one is late.
 
 use std::{
     sync::Arc,
@@ -19,10 +20,10 @@ use tonic::{Request, Status, metadata::MetadataValue};
 
 /// Marks a stream whose sender understands notices. Releases before 0.1.3 would take one for a broken response.
 const HEADER: &str = "quorate-notices";
-/// For how long after a request a follower expects another one.
+/// How long a follower stays interested in commits after a client request.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// What a follower says about its clients. A stream begins with `Awaited`.
+/// Whether any client of a follower is waiting for commits. A stream starts in the state `Awaited`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Notice {
     #[default]
@@ -31,7 +32,7 @@ pub(super) enum Notice {
 }
 
 impl Notice {
-    /// A single byte, which is shorter than any response.
+    /// Encodes the notice as a single byte, which is shorter than any response.
     fn frame(self) -> Frame {
         let payload = Bytes::from_static(match self {
             Notice::Awaited => &[1],
@@ -40,7 +41,7 @@ impl Notice {
         Frame { payload }
     }
 
-    /// `None` for a response.
+    /// Decodes a notice. Returns `None` if the frame is an AppendEntries response.
     pub(super) fn of(frame: &Frame) -> Option<Notice> {
         match frame.payload[..] {
             [1] => Some(Notice::Awaited),
@@ -62,19 +63,19 @@ pub(super) fn is_invited<T>(request: &Request<T>) -> bool {
     request.metadata().contains_key(HEADER)
 }
 
-/// The requests on this node that need the latest commits. Clones share it.
+/// Tracks whether recent requests on this node need the latest commit index. Clones share the state.
 #[derive(Clone, Default)]
 pub(crate) struct CommitInterest(Arc<Mutex<Latest>>);
 
 #[derive(Default)]
 struct Latest {
     request: Option<Instant>,
-    /// The stream that has last told its leader that nobody waits.
+    /// Wakes the response stream that last sent `Unawaited` to its leader.
     stream: Option<Waker>,
 }
 
 impl CommitInterest {
-    /// Notes a request. The leader hears of it at once.
+    /// Records a client request, and wakes the response stream so that the leader is notified immediately.
     pub(crate) fn note(&self) {
         let mut latest = self.0.lock();
         latest.request = Some(Instant::now());
@@ -83,7 +84,7 @@ impl CommitInterest {
         }
     }
 
-    /// Whether there has been a request lately. If not, the next one wakes `stream`.
+    /// Whether a request arrived within `LINGER`. If not, the next request wakes `stream`.
     fn is_present(&self, stream: &Waker) -> bool {
         let mut latest = self.0.lock();
         let is_present = latest.request.is_some_and(|at| at.elapsed() < LINGER);
@@ -93,7 +94,8 @@ impl CommitInterest {
         is_present
     }
 
-    /// Adds notices to a follower's responses. That nobody waits is only said together with a response, so it costs no packet.
+    /// Adds notices to a follower's responses. `Unawaited` is only sent together with a response, so it needs
+    /// no extra packet.
     pub(super) fn among(
         self,
         responses: impl Stream<Item = Result<Frame, Status>> + Send,
@@ -138,7 +140,7 @@ mod tests {
         Ok(Frame { payload })
     }
 
-    /// `None` stands for a response.
+    /// Drains the frames that are ready. `None` stands for a response.
     fn packet(frames: &mut (impl Stream<Item = Result<Frame, Status>> + Unpin)) -> Vec<Option<Notice>> {
         let ready = std::iter::from_fn(|| frames.next().now_or_never()?);
         ready.map(|frame| Notice::of(&frame.unwrap())).collect()

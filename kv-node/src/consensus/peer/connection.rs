@@ -148,7 +148,8 @@ pub(crate) fn rpc_error(status: &Status) -> RPCError<TypeConfig> {
     }
 }
 
-/// Like [`rpc_error`], and notes a fork. The peer may know no address of this side, so only this node can begin to compare the logs.
+/// Like [`rpc_error`], but also records a forked history. The peer may not know this node's address, so this
+/// node must start the log comparison.
 fn refusal(status: &Status, history: &TermHistory) -> RPCError<TypeConfig> {
     if log_headers::is_forked(status) {
         history.note_conflict();
@@ -157,7 +158,7 @@ fn refusal(status: &Status, history: &TermHistory) -> RPCError<TypeConfig> {
 }
 
 impl NetBackoff<TypeConfig> for Connection {
-    /// `None`: openraft uses the pauses from its configuration.
+    /// Returns `None`, so that openraft uses the backoff from its configuration.
     fn backoff(&self) -> Option<Backoff> {
         None
     }
@@ -187,8 +188,9 @@ pub(crate) fn decode_answer(answer: Result<Frame, Status>) -> AppendAnswer {
     }
 }
 
-/// Records what a follower confirms to the leader of `term`. If it lacks an entry that it has confirmed before, it counts as
-/// unreachable: openraft would neither send that entry again, nor stop counting on it.
+/// Records the index that a follower acknowledges to the leader of `term`. A follower that has lost an
+/// acknowledged entry is reported as unreachable: openraft would neither resend the entry nor lower the
+/// follower's match index.
 #[expect(clippy::result_large_err, reason = "openraft's error has room for a member")]
 fn hold_to_promise(promises: &Promises, target: u64, term: u64, answer: AppendAnswer) -> AppendAnswer {
     planted!("older-disk-goes-on" => return answer);
@@ -223,7 +225,8 @@ impl Connection {
         let frame = Frame {
             payload: format::encode(&request).map_err(|e| network_error(&e))?,
         };
-        // It refers to the last entry that the follower has confirmed, also with a snapshot.
+        // A heartbeat's `prev_log_id` is the last entry that the follower has acknowledged, through either
+        // AppendEntries or a snapshot.
         let term = request.vote.leader_id.term;
         let index = request.prev_log_id.map(|id| id.index);
         if index.is_some() {
@@ -293,8 +296,8 @@ impl NetStreamAppend<TypeConfig> for Connection {
                         frame.inspect_err(|error| tracing::error!(%error, "cannot encode AppendEntries"));
                     std::future::ready(frame.ok().map(|payload| Frame { payload }))
                 });
-            // HTTP/2 would go on sending requests, and take them away from the next stream. This comes last, because `flow`
-            // may wait for a response that nobody reads any more.
+            // Without `take_until`, HTTP/2 would keep consuming requests that belong to the next stream. It
+            // must be the outermost adapter, because `flow` may wait for a response that is no longer read.
             let frames = paced(self.network.clone(), self.target, Box::pin(frames)).take_until(ended);
             let mut request = with_summary(frames, Some(&summary));
             commit_interest::invite(&mut request);
@@ -311,7 +314,7 @@ impl NetStreamAppend<TypeConfig> for Connection {
     }
 }
 
-/// Passes the follower's notices to `flow`, and its responses on.
+/// Passes the follower's notices to `flow`, and yields only the responses.
 fn without_notices(
     frames: Streaming<Frame>,
     flow: Flow,

@@ -1,13 +1,16 @@
-//! How long a node waits for its peers. Operators choose the election timeout by the round trips of their network, so all of it follows from that.
+//! Timeouts for calls to peers. All are derived from the election timeout, which operators choose to suit the
+//! round-trip time of their network.
 
 use std::time::Duration;
 
 use crate::consensus::health::limits;
 
-/// A shorter election timeout is chosen to replace leaders sooner, and does not make a busy peer faster.
+/// Lower bound of the base timeout. A shorter election timeout replaces leaders sooner, but does not make a
+/// busy peer respond faster.
 const UNIT_MIN: Duration = Duration::from_secs(1);
 
-/// The deadlines for one election timeout. They all allow round trips of two thirds of it, which is what a leader's lease allows.
+/// The timeouts derived from an election timeout. Like the leader lease, each tolerates a round-trip time of
+/// two thirds of the election timeout.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Deadlines {
     unit: Duration,
@@ -30,43 +33,45 @@ impl Deadlines {
         self.unit / limits::ELECTION
     }
 
-    /// For opening a connection, which takes two round trips with TLS. Also for the acknowledgement of anything that is sent on it.
+    /// Timeout for opening a connection, which takes two round trips with TLS, and for the TCP
+    /// acknowledgement of sent data.
     pub(crate) fn connect(self) -> Duration {
         self.unit * 3 / 2
     }
 
-    /// For a small call, which may have to open a connection.
+    /// Timeout for a small call, which may have to open a connection.
     pub(crate) fn call(self) -> Duration {
         self.unit * 3
     }
 
-    /// For the confirmation of a read. A follower needs up to five round trips, if a round and a heartbeat are in progress.
+    /// Timeout for confirming a read index. A follower needs up to five round trips if a confirmation round
+    /// and a heartbeat are already in progress.
     pub(crate) fn round(self) -> Duration {
         self.unit * 4
     }
 
-    /// For a readiness probe. By default, it is less than the usual timeout of those who ask.
+    /// Timeout for a readiness probe. The default is below the usual timeout of health checkers.
     pub(crate) fn probe(self) -> Duration {
         self.unit * 9 / 10
     }
 
-    /// For another voter to take over the leadership.
+    /// Timeout for a leader transfer.
     pub(crate) fn transfer(self) -> Duration {
         self.unit
     }
 
-    /// For the last responses of a leader after another one has been elected.
+    /// How long to wait for a former leader's outstanding responses after a new leader is elected.
     pub(crate) fn last_answers(self) -> Duration {
         self.unit / 5
     }
 
-    /// The silence after which a connection is pinged.
+    /// The idle time after which a connection is pinged.
     pub(crate) fn ping_interval(self) -> Duration {
         self.unit / 2
     }
 
-    /// For the reply to a ping. On a link with a low bandwidth, the reply waits behind the messages of its connection. A link that has failed is noticed sooner, by
-    /// the missing acknowledgements.
+    /// Timeout for the reply to a ping. On a low-bandwidth link, the reply queues behind the connection's
+    /// other messages. A failed link is detected sooner, by the missing TCP acknowledgements.
     pub(crate) fn ping(self, messages: Messages) -> Duration {
         match messages {
             Messages::Small => self.connect(),
@@ -75,7 +80,7 @@ impl Deadlines {
     }
 }
 
-/// What a connection carries.
+/// The size of the messages on a connection, which determines its ping timeout.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Messages {
     Small,

@@ -1,4 +1,5 @@
-//! The headers with which a call says which history it belongs to. Releases before 0.1.4 neither send nor read them.
+//! Headers that identify the log history of a call's sender, for fork detection. Releases before 0.1.4
+//! neither send nor read them.
 
 use tonic::{
     Request, Status,
@@ -53,7 +54,7 @@ pub(crate) fn summary_in(headers: &MetadataMap) -> Result<Option<LogSummary>, St
     summary.map_err(|error| Status::failed_precondition(format!("{SUMMARY_HEADER}: {error}")))
 }
 
-/// A request that only the leader which this node follows may answer.
+/// Builds a request that only the leader followed by this node may answer.
 pub(crate) fn for_leader<T>(message: T, history: &TermHistory) -> Request<T> {
     let mut request = Request::new(message);
     request
@@ -62,11 +63,11 @@ pub(crate) fn for_leader<T>(message: T, history: &TermHistory) -> Request<T> {
     request
 }
 
-/// Checks that the sender of a request has admitted the current leader. A member that remembers this node as its leader from
-/// another history would otherwise get a read index that means nothing in its own log.
+/// Checks that the sender of a request has accepted the current leader. A member that remembers this node as
+/// its leader from another history would otherwise get a read index that means nothing in its own log.
 ///
-/// # Errors
-/// If it follows another term. The sender tries again, which succeeds once a heartbeat has reached it.
+/// # Errors If the sender follows another term. The sender tries again, which succeeds once a heartbeat has
+/// reached it.
 pub(crate) fn check_follower<T>(request: &Request<T>, history: &TermHistory) -> Result<(), Status> {
     planted!("terms-trusted" => return Ok(()));
     let Some(header) = request.metadata().get(FOLLOWED_HEADER) else {

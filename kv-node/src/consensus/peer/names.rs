@@ -17,7 +17,8 @@ use futures::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// How long a lookup may take if the last addresses can stand in for it. It continues, for the next connection.
+/// How long to wait for a lookup if cached addresses exist. A slower lookup continues in the background and
+/// updates the cache.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(50);
 /// Maximum number of names that are kept. Beyond it, the least recently used name is evicted.
 const NAMES_MAX: usize = 256;
@@ -29,13 +30,13 @@ const FAILURES_MIN: u32 = 2;
 type Found = Result<Vec<SocketAddr>, Arc<io::Error>>;
 type LookUp = dyn Fn(String) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> + Send + Sync;
 
-/// The names of all nodes in this process, which asks the same name servers for each.
+/// The resolver shared by all nodes in this process, since they use the same name servers.
 pub(crate) static SYSTEM: LazyLock<Arc<Names>> = LazyLock::new(|| {
     let look_up = |host: String| async move { Ok(tokio::net::lookup_host((host, 0)).await?.collect()) };
     Names::new(move |host| look_up(host).boxed())
 });
 
-/// A resolver with a memory.
+/// A DNS resolver that falls back to the last known addresses.
 pub struct Names {
     look_up: Box<LookUp>,
     known: Mutex<Known>,
@@ -51,9 +52,10 @@ struct Known {
 struct Name {
     /// The result of the last lookup that succeeded.
     addresses: Option<Vec<SocketAddr>>,
-    /// Callers share it: each lookup occupies a thread until the name servers have timed out.
+    /// The latest lookup. Callers share it, because each lookup can block a thread until the name servers
+    /// time out.
     latest: Option<Shared<BoxFuture<'static, Found>>>,
-    /// The number of the last question about it.
+    /// Sequence number of the last access to this name, for LRU eviction.
     asked: u64,
     running_since: Option<Instant>,
     /// The number of lookups in a row that have failed, and why the last one did.
@@ -62,16 +64,16 @@ struct Name {
     was_slow: bool,
 }
 
-/// Why the lookups of a name are of no use.
+/// Describes failing or slow lookups of a name.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct LookupFault {
     pub(crate) why: String,
-    /// Whether the last addresses stand in for them.
+    /// Whether cached addresses are available as a fallback.
     pub(crate) has_addresses: bool,
 }
 
 impl Names {
-    /// A resolver that asks `look_up`, and knows no name yet.
+    /// Creates a resolver that calls `look_up`, with an empty cache.
     pub fn new(
         look_up: impl Fn(String) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> + Send + Sync + 'static,
     ) -> Arc<Names> {

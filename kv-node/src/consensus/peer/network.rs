@@ -84,11 +84,12 @@ pub fn dial(endpoint: Endpoint, connector: Connector) -> Transport {
         let found = names::SYSTEM.clone().resolve(name.as_str().to_owned());
         found.map_ok(Vec::into_iter).boxed()
     });
-    // It shares the timeout among the addresses of a host, and does not count the time to look them up.
+    // The connector divides the connect timeout among the addresses of a host, and excludes the DNS lookup
+    // from it.
     let mut plain = HttpConnector::new_with_resolver(resolver);
     plain.enforce_http(false);
     plain.set_nodelay(endpoint.get_tcp_nodelay());
-    // Unlike a ping, this tells a link that is slow from one that has failed.
+    // Unlike a ping, the TCP user timeout distinguishes a slow link from a failed one.
     #[cfg(target_os = "linux")]
     plain.set_tcp_user_timeout(endpoint.get_connect_timeout());
     if endpoint.uri().scheme_str() == Some("https") {
@@ -132,7 +133,7 @@ pub fn over_http2(channel: Channel) -> Transport {
     BoxCloneSyncService::new(calls)
 }
 
-/// The member that makes a call, if the call says so.
+/// The ID of the calling member, if the headers contain it.
 pub(crate) fn member_of(headers: &HeaderMap) -> Option<u64> {
     headers.get(SOURCE_HEADER)?.to_str().ok()?.parse().ok()
 }
@@ -192,7 +193,7 @@ pub struct Network {
     history: TermHistory,
     /// How long the latest heartbeat to each follower took, while this node leads.
     round_trips: Arc<Mutex<BTreeMap<u64, Duration>>>,
-    /// How far this node's log reaches.
+    /// The extent of this node's log.
     extent: Arc<watch::Sender<Extent>>,
 }
 
@@ -252,7 +253,7 @@ impl Network {
         self
     }
 
-    /// Makes calls say which history they belong to.
+    /// Sets the term history that calls carry for fork detection.
     pub(crate) fn with_history(mut self, history: TermHistory) -> Network {
         self.history = history;
         self
@@ -267,7 +268,7 @@ impl Network {
         self.deadlines
     }
 
-    /// To learn how far this node's log reaches.
+    /// The channel that publishes the extent of this node's log.
     pub(crate) fn extent(&self) -> &Arc<watch::Sender<Extent>> {
         &self.extent
     }
@@ -277,7 +278,7 @@ impl Network {
         &self.transfers
     }
 
-    /// What other members have promised this node.
+    /// The votes and entries that other members have acknowledged to this node.
     pub(crate) fn promises(&self) -> &Promises {
         &self.promises
     }
@@ -308,8 +309,8 @@ impl Network {
         known.voters = voters;
     }
 
-    /// Looks up the names of the other members now and then. Followers need each other's addresses only once the leader is gone, and the
-    /// name server may be gone with it.
+    /// Periodically resolves the host names of the other members. Followers need each other's addresses only
+    /// once the leader is gone, and the name server may be gone with it.
     pub(crate) async fn remember_addresses(self, names: Arc<Names>) {
         let mut hosts_before = BTreeSet::new();
         let mut due = Instant::now();
@@ -413,17 +414,17 @@ impl Network {
         Ok(counted(self.transport_to(&url, messages)?, target))
     }
 
-    /// Where a member is called.
+    /// The peer URL at which a member is called.
     pub(crate) fn url_of(&self, id: u64, member: &Member) -> Option<String> {
         self.known.lock().found(id, member).peer_urls.into_iter().next()
     }
 
-    /// For `https` URLs.
+    /// The TLS configuration for `https` URLs.
     pub(crate) fn tls(&self) -> Option<&ClientTls> {
         self.tls.as_ref()
     }
 
-    /// A connection whose bytes are not in the metrics.
+    /// Creates a connection whose traffic is not counted in the metrics.
     pub(crate) fn transport_to(&self, url: &str, messages: Messages) -> Result<Transport, Status> {
         let endpoint = Endpoint::from_shared(url.to_owned())
             .map_err(|error| Status::unavailable(format!("peer URL {url}: {error}")))?

@@ -1,8 +1,9 @@
-//! Sends a follower's responses that confirm nothing new together with its next one.
+//! Delays a follower's duplicate acknowledgements, to send them with its next response.
 //!
-//! After a lone write, the leader tells its followers in a request without entries that the write is committed. The
-//! response to that repeats the previous one, and the leader does not wait for it, but it would cost a packet and wake the
-//! leader once more. The network may delay any response, so holding it back is safe, also with a leader of an earlier release.
+//! After an isolated write, the leader tells its followers in a request without entries that the write is
+//! committed. The response to that repeats the previous one, and the leader does not wait for it, but it
+//! would cost a packet and wake the leader once more. The network may delay any response, so holding it back
+//! is safe, also with a leader of an earlier release.
 
 use std::{
     collections::VecDeque,
@@ -16,12 +17,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::format::types::TypeConfig;
 
-/// How long a response waits for another one.
+/// Maximum delay of a duplicate acknowledgement.
 ///
-/// Longer than the interval of the election timer: tokio wakes its thread for a timer that ends before all others.
+/// Longer than the interval of the election timer: tokio wakes its thread for a timer that ends before all
+/// others.
 const HOLD_MAX: Duration = Duration::from_millis(50);
 
-/// Passes all responses on, in order. Those that repeat one that has already been sent wait for the next other one, or for [`HOLD_MAX`].
+/// Yields all responses in order. A duplicate acknowledgement is delayed until the next different response,
+/// or for at most [`HOLD_MAX`].
 pub(super) fn held_back<E: Send>(
     responses: impl Stream<Item = Result<AppendResult<TypeConfig>, E>> + Send,
 ) -> impl Stream<Item = Result<AppendResult<TypeConfig>, E>> + Send {

@@ -68,7 +68,7 @@ const HOLD_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 type FrameStream = Pin<Box<dyn Stream<Item = Result<Frame, Status>> + Send>>;
 
-/// The service with the check of every call.
+/// The peer service behind the interceptor that checks the cluster ID and node ID of every call.
 pub(crate) type PeerServerGuarded = InterceptedService<PeerServer<PeerService>, Guard>;
 
 /// The service behind the peer port of a running node.
@@ -106,10 +106,11 @@ impl tonic::service::Interceptor for Guard {
 }
 
 impl PeerService {
-    /// Notes a new stream of entries from `leader`, and ends its previous one. Returns what ends the new one.
+    /// Registers a new stream of entries from `leader`, and ends its previous one. Returns the cancellation
+    /// token of the new stream.
     ///
-    /// A leader cannot end a stream that it has given up while the flow-control window of that stream is full. With a full
-    /// disk, this node would keep the contents of one more window in memory every minute.
+    /// A leader cannot end a stream that it has given up while the flow-control window of that stream is
+    /// full. With a full disk, this node would keep the contents of one more window in memory every minute.
     fn replace_append(&self, leader: Option<u64>) -> CancellationToken {
         let over = self.stop.child_token();
         if let Some(leader) = leader
@@ -184,26 +185,27 @@ impl PeerService {
         let gate: Gate = Arc::new(move |request| check(request, cluster_id, node_id));
         let server = PeerServer::new(self)
             .max_decoding_message_size(format::MAX_FRAME_BYTES)
-            // Results of many forwarded requests.
+            // One response can hold the results of many forwarded requests.
             .max_encoding_message_size(usize::MAX);
         InterceptedService::new(server, Guard(gate))
     }
 }
 
-/// A stream of AppendEntries from a leader. Its requests are signs of life.
+/// A stream of AppendEntries from a leader. Each request counts as contact with the leader.
 struct Sender {
     frames: Fuse<Streaming<Frame>>,
     heard: LeaderContact,
     promises: Promises,
     history: TermHistory,
-    /// The leader's log, unless it runs an earlier release.
+    /// The summary of the leader's log; `None` if its release does not send one.
     log: Option<LogSummary>,
-    /// The term of its last request.
+    /// The term of the leader's last request.
     term: Option<u64>,
 }
 
 impl Drop for Sender {
-    /// When the connection breaks, the responses are dropped, and this stream with them, usually before it has been read again.
+    /// Checks the unread frames for a connection error. When the connection breaks, this stream is dropped
+    /// with the responses, usually before the error has been read.
     fn drop(&mut self) {
         while let Some(Some(frame)) = self.frames.next().now_or_never() {
             if let Err(status) = frame {
@@ -226,7 +228,8 @@ impl Sender {
     }
 
     fn note_end(&self, status: &Status) {
-        // This status means that the stream was closed deliberately. If the sending process dies, the status is another one.
+        // `Cancelled` means that the leader closed the stream deliberately. A crash of the leader produces a
+        // different status.
         if status.code() != Code::Cancelled
             && let Some(term) = self.term
         {
@@ -254,7 +257,8 @@ impl Sender {
             self.heard
                 .note(term, request.leader_commit.map_or(0, |id| id.index));
             if self.term.replace(term) != Some(term) {
-                // It has voted for itself. Its entries are no promise: it sends them before it has stored them.
+                // Record only the leader's vote for itself. Its entries may not be durable yet, because it
+                // sends them before it stores them.
                 self.promises
                     .note(request.vote.leader_id.voted_for, Promise::vote(term));
             }
@@ -342,7 +346,8 @@ impl Peer for PeerService {
             let leader = Sender::new(self, request.into_inner(), log);
             return Ok(Response::new(self.answer_heartbeats(leader)));
         }
-        // If Raft waits for a full disk, each stream would leave requests in its queue.
+        // Wait until Raft responds. While it is blocked by a full disk, each new stream would add requests to
+        // its queue.
         let (alive, responds) = oneshot::channel();
         let asked = self.raft.external_request(move |_| {
             // The leader may have given up.

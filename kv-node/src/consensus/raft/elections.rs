@@ -209,7 +209,8 @@ impl ElectionTimer {
         }
     }
 
-    /// A node with a longer log than a candidate may be the only one that can win, so it is not delayed for a single voter that it misses.
+    /// The campaign delay. A node with a longer log than a candidate may be the only one that can win, so a
+    /// single unreachable voter does not delay it.
     fn delay(&self, view: &View) -> Duration {
         match self.early_campaign {
             EarlyCampaign::First(_) | EarlyCampaign::Second(_) => {
@@ -348,8 +349,9 @@ pub(crate) fn note_answer(
     is_longer
 }
 
-/// Gives up this node's leader, after it has rejected a candidate because of its log. The candidate's new term ends the leader's anyway.
-/// But entries of that leader can keep arriving on a slow link, and would keep this node from campaigning although only it may be able to win.
+/// Stops following the leader after this node has rejected a candidate with an outdated log. The candidate's
+/// new term ends the leader's anyway. But entries of that leader can keep arriving on a slow link, and would
+/// keep this node from campaigning although only it may be able to win.
 pub(crate) fn give_up_leader(raft: &Raft, heard: &LeaderContact, candidate_term: u64) {
     let vote = raft.server_metrics().borrow_watched().vote;
     if vote.committed && vote.leader_id.term < candidate_term {

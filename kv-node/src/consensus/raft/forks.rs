@@ -69,7 +69,7 @@ struct State {
 }
 
 impl PeerLogs {
-    /// For a node that is about to start Raft.
+    /// Creates the tracker for a node that is about to start Raft.
     pub(crate) fn new(history: TermHistory, election: Duration) -> PeerLogs {
         let state = State {
             reports: BTreeMap::new(),
@@ -114,7 +114,8 @@ impl PeerLogs {
         reports
     }
 
-    /// Whether members with another history may decide about this one. It must not give up its membership on their word.
+    /// Whether a member with a forked history has not been outvoted. This node must not give up its
+    /// membership because such a member rejects it.
     pub(crate) fn has_rival(&self) -> bool {
         self.conflicting().iter().any(|report| !report.is_outvoted)
     }
@@ -206,8 +207,9 @@ fn later_voters<'a>(own: &LogSummary, reports: &'a [LogReport]) -> Option<&'a BT
         .map(|report| &report.voters)
 }
 
-/// Whether a node has to give way to the members that conflict with it: they leave its `voters` no quorum, or they have a leader and more
-/// voters. Both sides can have a quorum if one was restored to a time when the cluster was smaller.
+/// Whether a node is outvoted by the members that conflict with it: they leave its `voters` no quorum, or
+/// they have a leader and more voters. Both sides can have a quorum if one was restored to a time when the
+/// cluster was smaller.
 fn is_outvoted(voters: &BTreeSet<u64>, is_led: bool, conflicting: &[LogReport]) -> bool {
     let is_against = |id: &&u64| conflicting.iter().any(|report| report.member_id == **id);
     let against = voters.iter().filter(is_against).count();

@@ -109,8 +109,8 @@ impl LogStore {
             .collect()
     }
 
-    /// Has entries purged that cannot be read for a follower. Returns the error if they may not be committed: no snapshot can
-    /// replace them, so another member must lead.
+    /// Requests a purge of entries that cannot be read for a follower. Returns the error if they may not be
+    /// committed: no snapshot can replace them, so another member must lead.
     fn give_up(&self, range: std::ops::Range<u64>, error: io::Error) -> io::Result<()> {
         let extent = *self.extent.borrow();
         let committed = extent.committed.max(extent.applied_at_start);

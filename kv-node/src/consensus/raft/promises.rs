@@ -8,8 +8,8 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-/// How far a member has got. It never decreases while the member's disk is intact: entries are only truncated for the
-/// leader of a later term, and the term is compared first.
+/// The term and index that a member has acknowledged. It never decreases while the member's disk is intact:
+/// entries are only truncated for the leader of a later term, and the term is compared first.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Promise {
     /// The term of its vote. A member votes once in a term.

@@ -128,12 +128,12 @@ impl StateMachine {
         Ok(machine)
     }
 
-    /// Follows what the cluster is a standby of.
+    /// Subscribes to the cluster's replication source.
     pub(crate) fn source(&self) -> watch::Receiver<Option<Source>> {
         self.source.subscribe()
     }
 
-    /// Follows the cluster configuration.
+    /// Subscribes to the cluster configuration.
     pub(crate) fn cluster_config(&self) -> watch::Receiver<AppliedClusterConfig> {
         self.cluster_config.subscribe()
     }
@@ -263,7 +263,8 @@ impl StateMachine {
         self.clock.applied(self.term());
         self.leases.see(&outcomes);
         self.operations.see(&outcomes);
-        // Before the writers get their responses, so that a client that knows about a write can rely on its event.
+        // Publish the events before the writers get their responses, so that a client that knows about a
+        // write can rely on its event.
         if entries
             .iter()
             .flat_map(|(_, logged)| logged)
@@ -322,7 +323,7 @@ impl StateMachine {
         }
     }
 
-    /// Whether entries that have met damage can be applied again.
+    /// Whether entries that failed on a damaged value can be retried.
     fn awaits_repair(&self) -> bool {
         matches!(self.store.trouble(), None | Some(StoreFault::NoSpace { .. })) && !self.stop.is_cancelled()
     }

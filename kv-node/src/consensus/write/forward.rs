@@ -45,7 +45,7 @@ const BATCH_BYTES_MAX: usize = 4 << 20;
 const CALLS_MAX: usize = 2;
 
 tokio::task_local! {
-    /// When a write of this task was passed on to the leader, if somebody follows it.
+    /// When this task's write was forwarded to the leader. Only set for traced writes.
     static FORWARDED_AT: Cell<Option<Instant>>;
 }
 
@@ -78,7 +78,7 @@ pub(crate) struct Forwarder {
     leadership: Leadership,
     read_index: ReadIndex,
     call_timeout: Duration,
-    /// By the ID of the leader.
+    /// The forwarding queues, by leader ID.
     lanes: Arc<Mutex<BTreeMap<u64, Lane>>>,
 }
 
@@ -115,7 +115,7 @@ impl Forwarder {
             }
         };
         self.read_index.commit_interest().note();
-        // Fails unless this write is being followed, which is rare.
+        // Fails unless this write is being traced, which is rare.
         let _ = FORWARDED_AT.try_with(|at| at.set(Some(Instant::now())));
         let (answer, waiting) = oneshot::channel();
         if lane.try_send(ForwardRequest { encoded, answer }).is_err() {
@@ -310,7 +310,8 @@ fn was_not_executed(status: &Status) -> bool {
     never_taken(status) || status.code() == tonic::Code::FailedPrecondition
 }
 
-/// Whether the other node has acted as a leader. One that has lost its quorum still responds, but is of no use.
+/// Whether the other node has acted as a leader. One that has lost its quorum still responds, but cannot
+/// commit.
 fn is_from_leader(attempt: &Attempt) -> bool {
     !matches!(
         attempt,

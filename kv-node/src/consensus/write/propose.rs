@@ -39,12 +39,13 @@ use crate::{
 
 /// Maximum number of pending proposals on a node. Further ones fail with `etcdserver: too many requests`.
 pub(crate) const PENDING_MAX: usize = 8192;
-/// Maximum size of the pending proposals on a leader, in KiB. Further ones fail in the same way.
+/// Maximum size of the pending proposals on a leader, in KiB. Further ones fail with `etcdserver: too many
+/// requests`.
 const PENDING_KIB_MAX: usize = 128 << 10;
 /// Pause before a refused proposal is retried, unless the leader changes earlier.
 const REROUTE_PAUSE: Duration = Duration::from_millis(20);
-/// The leader replaces the time of a request if its own clock differs by more. So the times of all revisions follow one clock, and yet
-/// few commands are encoded twice.
+/// Maximum difference between a request's timestamp and the leader's clock, beyond which the leader replaces
+/// the timestamp. Revision times thus follow one clock, while few commands need re-encoding.
 const TIME_TOLERANCE_MS: u64 = 100;
 
 /// Proposes commands for clients and for other nodes. Clones share it.
@@ -96,7 +97,7 @@ impl Proposer {
         PENDING_MAX - self.pending.available_permits()
     }
 
-    /// The command as a caller sends it now, from an address.
+    /// Attaches the caller, its address and the current time to a command.
     pub(crate) fn sent(&self, command: Command, caller: Caller, address: String) -> Command {
         command.sent(caller, now_ms(&self.unix_time), address)
     }
@@ -280,7 +281,7 @@ impl Proposer {
         }
         let term = self.leadership.own_term().ok_or(SubmitError::NotLeader)?;
         let stamp = self.clock.stamp(term).ok_or(SubmitError::NotLeader)?;
-        // Only the proposal has the corrected time.
+        // Decode the proposal, because `command` lacks the corrected timestamp.
         let mut command = proposal.command().map_err(|_| SubmitError::NotLeader)?;
         command.stamp(stamp);
         let proposal = Proposal::new(&command).map_err(|_| SubmitError::NotLeader)?;
@@ -295,7 +296,8 @@ impl Proposer {
 
     /// Proposes commands that another node forwarded. Returns the results in the same order.
     pub(crate) async fn propose_forwarded(&self, commands: Vec<Bytes>) -> Vec<Attempt> {
-        // Before the check, so that `answered` waits for every call that passes it.
+        // Take the token before checking `is_closed`, so that `answered` waits for every call that passes the
+        // check.
         let _in_progress = self.forwarded.token();
         if self.forwarded.is_closed() {
             // Raft is about to stop. It would drop the proposals without saying whether it has appended them.
@@ -319,7 +321,7 @@ impl Proposer {
             let command = match logged {
                 LogCommand::Plain(command) | LogCommand::Write { command, .. } => Some(command),
                 LogCommand::Amend(_) => None,
-                // Only the leader copies.
+                // Copy commands originate on the leader and are never forwarded.
                 LogCommand::Copy { .. } | LogCommand::CopyLarge { .. } => {
                     return Attempt::Failed(ProposeError::NotUnderstood);
                 }

@@ -25,7 +25,7 @@ use crate::{
 const BATCH_MAX: usize = 512;
 /// Maximum number of batches in progress: one is being made durable while the next one is being submitted.
 const BATCHES_MAX: usize = 2;
-/// A batch that takes longer no longer blocks the next one. Without a quorum, no batch would ever finish, and the
+/// Maximum time for which a batch blocks the next one. Without a quorum, no batch would ever finish, and the
 /// proposals behind it must be refused instead of waiting.
 const HOLD_MAX: Duration = Duration::from_millis(50);
 

@@ -11,7 +11,7 @@ use super::{
 
 /// How often the rate is adjusted.
 const PERIOD: Duration = Duration::from_millis(250);
-/// How much can be sent at once after a pause, as the time that it takes at the permitted rate. Longer than timers are late.
+/// Burst size of the token bucket, as a duration at the permitted rate. It exceeds the usual timer delay.
 const BURST: Duration = Duration::from_millis(20);
 
 /// The rate limiter of one stream.
@@ -34,7 +34,7 @@ struct Bucket {
 }
 
 impl Pace {
-    /// For a stream that gives way to these writes.
+    /// Creates a rate limiter that throttles its stream in favour of `writes`.
     pub(crate) fn new(writes: Writes) -> Pace {
         Pace { writes, bucket: None }
     }

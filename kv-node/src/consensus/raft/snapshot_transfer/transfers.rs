@@ -32,7 +32,7 @@ pub(crate) struct Transfers(Arc<watch::Sender<TransferState>>);
 struct TransferState {
     /// The views being sent.
     running: Vec<(Arc<SnapshotView>, Verification)>,
-    /// The writes to which transfers give way.
+    /// The client writes in favour of which transfers are throttled.
     writes: Writes,
     /// The view of the last interrupted transfer.
     unfinished: Option<Unfinished>,

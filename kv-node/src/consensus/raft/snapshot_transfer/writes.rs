@@ -11,14 +11,14 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Number of writes from which the usual latency is taken.
+/// Number of writes from which the baseline latency is computed.
 const USUAL_WRITES: usize = 8192;
 /// A write is slow from this multiple of the usual 99th percentile.
 const SLOW_FACTOR: f32 = 1.8;
-/// After this long without a write, there are no clients to give way to.
+/// After this long without a write, the node counts as idle and transfers are not throttled.
 const IDLE_AFTER: Duration = Duration::from_secs(2);
 
-/// The writes that this node has led. Clones share them.
+/// Latency statistics of the writes that this node has handled as the leader. Clones share them.
 #[derive(Clone, Default)]
 pub(crate) struct Writes(Arc<Mutex<Measured>>);
 
@@ -66,13 +66,13 @@ impl Writes {
         self.0.lock().last.is_some_and(|last| last.elapsed() < IDLE_AFTER)
     }
 
-    /// Keeps the writes until then from counting as usual.
+    /// Excludes the writes before `until` from the baseline.
     pub(super) fn disturb_until(&self, until: Instant) {
         let mut measured = self.0.lock();
         measured.disturbed_until = measured.disturbed_until.max(Some(until));
     }
 
-    /// Decides anew which writes are slow. As long as none is known to be usual, all are.
+    /// Recomputes the threshold for slow writes. Without a baseline, all writes count as slow.
     pub(super) fn calibrate(&self) {
         let mut usual = Vec::from(self.0.lock().usual.clone());
         if usual.is_empty() {
