@@ -47,27 +47,28 @@ pub struct Identity {
     /// Whether this node has created its log. If the log is missing later, it is not replaced by an empty one.
     #[serde(default)]
     pub log_created: bool,
-    /// The random number with which it claimed a member ID that was reserved for it, see [`Member::claim`];
-    /// otherwise 0.
+    /// The random number with which this node claimed a member ID that was reserved for it, see
+    /// [`Member::claim`]; otherwise 0.
     #[serde(default)]
     pub claim: u64,
     /// The hash of the backup from which its cluster was created, if any.
     #[serde(default)]
     pub restored: Option<String>,
-    /// Whether it was removed from its cluster. It then never starts again.
+    /// Whether this node was removed from its cluster. It then never starts again.
     #[serde(default)]
     pub removed: bool,
-    /// Whether it has asked to leave and has not learned the outcome yet. Earlier releases do not have this field.
+    /// Whether this node has asked to leave and has not learned the outcome yet. Earlier releases do not have
+    /// this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaving: bool,
     /// Whether the directory has turned out to be an older copy. Earlier releases do not have this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rolled_back: bool,
-    /// Whether it has left its cluster. The directory can then be emptied for a new member.
+    /// Whether this node has left its cluster. The directory can then be emptied for a new member.
     #[serde(default)]
     pub left: bool,
-    /// Whether it has asked to join and does not know yet that it was admitted. Until then, a cluster that does not
-    /// know this node has not removed it: the admission may have been lost.
+    /// Whether this node has asked to join and does not know yet that it was admitted. Until then, a cluster
+    /// that does not know this node has not removed it: the admission may have been lost.
     #[serde(default)]
     pub joining: bool,
     /// The cluster that this node belongs to, once that is decided.
@@ -142,7 +143,7 @@ pub enum DirError {
         word = kv_process::shell::word(.0)
     )]
     Etcd(PathBuf),
-    /// `snapshot restore` or `recover` has not finished filling it.
+    /// `snapshot restore` or `recover` has not finished filling the directory.
     #[error(
         "data directory {0} contains an unfinished restore, so the node would start without its data: run \
          `quorate snapshot restore` or `quorate recover` again with the same arguments, or wait for it if it is still running. \
@@ -218,7 +219,7 @@ enum Backing {
         locks: Vec<File>,
     },
     Memory(StoredIdentity),
-    /// Another node may have locked the directory since.
+    /// The lock has been released, and another node may hold it now.
     Released(PathBuf),
 }
 

@@ -47,7 +47,7 @@ impl LastError {
         *self.noted.lock() = Some(Noted { unix_s, error });
     }
 
-    /// Notes an error for the next process, too.
+    /// Records an error, and persists it across restarts.
     pub(crate) fn save(&self, error: String, now: Duration) {
         self.note(error, now);
         let json = serde_json::to_vec(&*self.noted.lock()).expect("a number and a string");

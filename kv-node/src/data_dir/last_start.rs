@@ -56,7 +56,7 @@ impl Advertised {
         } else if !self.is_derived || situation.is_updated || now.listen == [DEFAULT_LISTEN_PEER] {
             true
         } else if now.listen == self.listen {
-            // Only the host name may be another.
+            // Only the host name can have changed.
             !situation.is_dynamic
         } else {
             // The operator has moved the node, unless it only listens on more addresses than before.

@@ -185,7 +185,7 @@ fn redirect(own: &Path, wanted: &Path, has_log: bool) -> Result<File, LogDirErro
 }
 
 fn is_same(one: &Path, other: &Path) -> bool {
-    // Neither has to exist yet.
+    // Neither path has to exist yet.
     let resolved = |path: &Path| path.canonicalize().or_else(|_| path::absolute(path)).ok();
     resolved(one).is_some_and(|one| Some(one) == resolved(other))
 }
@@ -203,7 +203,7 @@ fn contains_log(dir: &Path) -> Result<bool, LogDirError> {
     }))
 }
 
-/// A power cut must not take the directory away, or acknowledged entries are lost with it.
+/// Creates a directory durably. If a power failure removed it, acknowledged entries would be lost.
 pub(super) fn create_durably(dir: &Path) -> io::Result<()> {
     let dir = &path::absolute(dir)?;
     let new = dir.ancestors().take_while(|dir| !exists(dir)).count();
@@ -216,7 +216,7 @@ pub(super) fn create_durably(dir: &Path) -> io::Result<()> {
     })
 }
 
-/// After a crash in between, `own` is missing, and the next start comes here again.
+/// Replaces `own` with a link to `target`. A crash midway leaves `own` missing, and the next start retries.
 fn link(own: &Path, target: &Path) -> io::Result<()> {
     if own.is_symlink() {
         fs::remove_file(own)?;

@@ -67,7 +67,8 @@ pub(super) fn owner_of_log(dir: &Path) -> Option<u64> {
     kv_wal::internals::log_id(&dir.join(LOG))
 }
 
-/// Without data, a copy is what was left when the directory was emptied.
+/// Whether the directory has a store, a log or a backup. Without any, the identity's copy is a leftover from
+/// emptying the directory.
 fn has_data(dir: &Path) -> bool {
     exists(&dir.join("store")) || exists(&dir.join(RESTORE_FILE)) || owner_of_log(dir).is_some()
 }
@@ -137,7 +138,8 @@ pub(super) fn heal(dir: &Path, identity: &Identity) -> Result<(), DirError> {
     save(dir, identity)
 }
 
-/// The copy goes first, or it would take the place of the other file. Its sync also covers data that was removed before.
+/// Removes both identity files. The copy goes first, because it would otherwise be loaded in place of the
+/// main file. The sync also makes earlier removals durable.
 pub(super) fn remove(dir: &Path) -> io::Result<()> {
     [COPY, FILE]
         .into_iter()
