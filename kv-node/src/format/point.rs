@@ -79,7 +79,7 @@ versions!(RaftPoint {
 pub(crate) struct PointEncoder(Option<Template>);
 
 struct Template {
-    /// Without `last_applied`.
+    /// The point, with `last_applied` cleared.
     point: RaftPoint,
     version: u8,
     other_fields: Vec<u8>,

@@ -24,7 +24,7 @@ pub(crate) enum Feature {
 }
 
 impl Feature {
-    /// The first version of the protocol that has it. A released number never changes.
+    /// The first version of the protocol that has the feature. A released number never changes.
     pub(crate) const fn since(self) -> u32 {
         match self {
             Feature::RenewalsInMemory | Feature::StoreFormat4 | Feature::Rewrites | Feature::Standby => 2,

@@ -9,10 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::format::FormatError;
 
-/// The identity of a cluster's history, and what it has promised about its copies. It is replicated beside the members, as JSON.
+/// The lineage of a cluster, and its archive, encryption and standby settings. It is replicated beside the
+/// membership, as JSON.
 ///
-/// A cluster gets one when it first has an archive, encryption, a standby or a source. Release 0.1.2 cannot open a store that has one, so
-/// other clusters can still go back to it.
+/// A cluster gets one when it first has an archive, encryption, a standby or a source. Release 0.1.2 cannot
+/// open a store that has one, so other clusters can still go back to it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ClusterConfig {

@@ -88,7 +88,7 @@ impl Member {
         }
     }
 
-    /// This member, after a client has given it other peer URLs.
+    /// This member, after a client has changed its peer URLs.
     pub(crate) fn updated(self, peer_urls: Vec<String>) -> Member {
         if !self.is_started() {
             return Member { peer_urls, ..self };
@@ -99,7 +99,7 @@ impl Member {
             .iter()
             .filter(|url| !self.former_peer_urls.contains(url));
         former.extend(left.cloned());
-        // The node is at the first, unless it has just moved to one of the last.
+        // Evict from the middle: the node is at the first URL, unless it has just moved to one of the last.
         while former.len() > FORMER_URLS_MAX {
             former.remove(FORMER_URLS_MAX / 2);
         }

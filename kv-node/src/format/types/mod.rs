@@ -64,7 +64,8 @@ impl Proposal {
         })
     }
 
-    /// Whether the log accepts it: there, a command is one byte longer. Raft stops if the log refuses an entry.
+    /// Whether the proposal fits into a log entry, which adds one byte. Raft stops if the log refuses an
+    /// entry.
     pub(crate) fn fits_log(&self) -> bool {
         self.encoded.len() < format::MAX_ENTRY_BYTES
     }
