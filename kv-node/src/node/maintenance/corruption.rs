@@ -384,7 +384,7 @@ async fn raise(node: &Node, member_id: u64, revision: i64, hashes: &[(u64, u32)]
     let alarm = Alarm {
         member_id,
         kind,
-        // Only an administrator can disarm it.
+        // Only an administrator can disarm this alarm.
         by_itself: false,
     };
     let change = Command::Alarm(AlarmChange { alarm, raise: true });

@@ -376,7 +376,7 @@ impl Scheduled {
             .process_group(0)
             .spawn()
             .map_err(ScheduleError::Command)?;
-        // Kills what the command leaves behind.
+        // Kills any processes that the command leaves running.
         let _group = Group::of(&running);
         let output = timeout(self.schedule.interval, running.wait_with_output())
             .await

@@ -287,7 +287,8 @@ impl Driver<'_> {
         self.leader.change(StandbyChange::Abandon { id }).await
     }
 
-    /// Resolves once an action that depends on the source has made no progress within its timeout. The source may never answer.
+    /// Resolves once an action that depends on the source has made no progress within its timeout. The source
+    /// may never answer.
     async fn stall(&self, action: &Action, failover: &Failover) {
         let Some(upstream) = self.upstream.filter(|_| {
             matches!(

@@ -417,7 +417,8 @@ fn supersedes(
     epoch > other_epoch && history.zip(other).is_none_or(replaces)
 }
 
-/// Whether a source has the history of this cluster. Where one of them ran 0.1.2, their data must tell.
+/// Whether a source has the history of this cluster. If either ran release 0.1.2, the comparison of their
+/// data decides.
 fn is_same_history(own: Option<&Lineage>, theirs: Option<&Lineage>, evidence: Evidence) -> bool {
     match (own, theirs, evidence) {
         (_, _, Evidence::Contradicts) => false,
