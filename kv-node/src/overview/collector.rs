@@ -116,7 +116,7 @@ impl Overview {
             kv_process::spawn(async move {
                 let stopping = overview.0.node.stopping();
                 while overview.is_watched() {
-                    // A mistake in a report must not end the node.
+                    // A panic while building a report must not stop the node.
                     let reporting = AssertUnwindSafe(contained(overview.collect())).catch_unwind();
                     tokio::select! {
                         reported = reporting => match reported {

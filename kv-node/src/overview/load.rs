@@ -18,14 +18,15 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// An item of `GET /v1/cluster/load`.
 #[derive(Serialize)]
 pub(crate) struct Period {
-    /// How long ago it ended.
+    /// How long ago the period ended.
     age_ms: u64,
     writes_per_s: f64,
     reads_per_s: f64,
 }
 
 impl Overview {
-    /// The oldest period first. Those in which no member that responds was running are left out.
+    /// The request rates, oldest period first. Omits periods in which none of the responding members was
+    /// running.
     pub(crate) async fn load(&self) -> Vec<Period> {
         let ids = self.0.node.identity();
         let mut others = self.members();

@@ -61,7 +61,7 @@ pub(super) struct Known {
     pub(super) before: Option<StateResponse>,
     /// The age of the latest response. Without one, for how long it has been asked.
     pub(super) age: Duration,
-    /// Whether it responds, but runs a release that does not describe itself.
+    /// Whether the member responds, but its release does not report its state.
     pub(super) is_older: bool,
 }
 

@@ -84,7 +84,7 @@ pub(crate) struct Machine {
     pub(crate) certificates: Loaded,
     /// The flags that must be the same on all members.
     pub(crate) settings: BTreeMap<String, String>,
-    /// Whether it has auto-compaction.
+    /// Whether auto-compaction is enabled.
     pub(crate) compacts: bool,
 }
 

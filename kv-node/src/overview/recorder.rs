@@ -59,8 +59,8 @@ pub(crate) async fn record(node: Node, name: String) {
         metrics.borrow_and_update();
         await_quorum(&node, &mut won).await;
         node.instruments().stop_if_unused();
-        // A node that is behind gets revisions late, which would make them look newer. So it must have applied what the
-        // cluster had committed when the node last looked.
+        // A node that is behind gets revisions late, which would make them look newer. So it must have
+        // applied what the cluster had committed at the previous sample.
         let is_ready = node.checks().iter().all(|check| check.failure.is_none());
         let (now_committed, applied) = progress(&node);
         if is_ready && committed.is_some() && applied >= committed {

@@ -40,7 +40,7 @@ pub(crate) struct Write {
 }
 
 impl Overview {
-    /// Finds the way of a write that has just been answered.
+    /// Builds the trace of a write that has just been answered.
     pub(crate) async fn trace(&self, key: String, write: Write) -> Trace {
         tokio::time::sleep(SETTLED_AFTER).await;
         let index = self

@@ -45,7 +45,7 @@ fn heaviest<'a>(rates: impl Iterator<Item = &'a Rate>) -> Vec<Rate> {
     sums
 }
 
-/// The largest prefixes, as they were lately.
+/// A cache of the largest prefixes.
 #[derive(Default)]
 pub(super) struct Largest(Mutex<Option<Found>>);
 
@@ -56,7 +56,7 @@ struct Found {
 }
 
 impl Largest {
-    /// Visits all keys, unless that was done lately.
+    /// Returns the largest prefixes. Scans all keys unless the cached result is recent.
     pub(super) async fn of(&self, store: &Store) -> Vec<Size> {
         let mut found = self.0.lock().await;
         let revision = store.revision();

@@ -31,7 +31,7 @@ use crate::{
     runtime::resources::Resources,
 };
 
-/// Clones share the results.
+/// The probe results for this node's links. Clones share them.
 #[derive(Clone)]
 pub(in crate::overview) struct Links(Arc<Inner>);
 

@@ -44,7 +44,7 @@ pub(in crate::overview) struct Growth {
 /// Writes and reads per second in each [`BUCKET`], the latest first; `None` where nothing was measured.
 pub(in crate::overview) type Rates = Vec<Option<(f64, f64)>>;
 
-/// The oldest sample first.
+/// The samples of the last hour, oldest first.
 #[derive(Default)]
 pub(in crate::overview) struct Trend(VecDeque<Sample>);
 

@@ -27,7 +27,7 @@ pub(super) fn find(case: &Case<'_>, copies: &Copies) -> Vec<Finding> {
     standby.into_iter().chain(archive).collect()
 }
 
-/// The leader says nothing about a copy that `quorate migrate` makes.
+/// The finding for a migration in progress, which the leader's standby status does not cover.
 fn of_migration(case: &Case<'_>) -> Option<Finding> {
     case.cluster.members.iter().find(|member| is_in_standby(member))?;
     let finding = Finding::warning(

@@ -14,7 +14,7 @@ pub(super) struct Blame<'a> {
 }
 
 impl<'a> Blame<'a> {
-    /// A link can be neither `good` nor `bad`.
+    /// Assigns blame from the working and the faulty links. A link may be in neither list.
     pub(super) fn of(case: &Case<'a>, good: &[Edge<'a>], bad: &[Edge<'a>]) -> Blame<'a> {
         let is_connected = |id: &&str| {
             let reached = good.iter().filter(|edge| edge.from == *id).map(|edge| edge.to);

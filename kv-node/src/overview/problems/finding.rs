@@ -73,8 +73,8 @@ codes! {
 }
 
 impl Code {
-    /// Whether its culprit must not be called healthy. A forecast is no fault yet, and flags differ during any rolling restart that
-    /// changes them, which waits for healthy members.
+    /// Whether the finding's culprit must not be called healthy. A forecast is no fault yet, and flags differ
+    /// during any rolling restart that changes them, which waits for healthy members.
     pub(in crate::overview) fn impairs(self) -> bool {
         !matches!(
             self,
@@ -82,7 +82,7 @@ impl Code {
         )
     }
 
-    /// Whether it explains why the leader finds a member silent or stalled.
+    /// Whether the finding explains why the leader finds a member silent or stalled.
     pub(super) fn hinders_replication(self) -> bool {
         use Code::*;
         matches!(

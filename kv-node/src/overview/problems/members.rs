@@ -89,7 +89,7 @@ pub(super) fn offer_removal(case: &Case<'_>, id: &str, mut finding: Finding) -> 
     finding.command(format!("quorate member remove {id}"))
 }
 
-/// The members that the leader misses, for a cause that is not among those `known`.
+/// Findings for members that the leader sees as failed, unless a finding in `known` explains that.
 pub(super) fn unexplained(case: &Case<'_>, known: &[Finding]) -> Vec<Finding> {
     let is_explained = |id: &str| {
         let mut causes = known

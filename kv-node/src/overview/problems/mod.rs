@@ -53,7 +53,7 @@ pub(super) fn find(case: &Case<'_>, copies: &Copies, held_back: &BTreeMap<&str, 
     findings.extend(certificates::find(case));
     findings.extend(settings::find(case, held_back));
     findings.extend(archive_status::find(case, copies));
-    // Stable, so causes stay before their effects.
+    // The sort is stable, so causes stay before their effects.
     findings.sort_by_key(|finding| finding.problem.severity != "error");
     findings
 }

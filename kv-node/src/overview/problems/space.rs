@@ -58,7 +58,8 @@ fn of_alarm(case: &Case<'_>, id: &str) -> Finding {
     finding.culprits([id])
 }
 
-/// The quota does not count what a defragmentation frees.
+/// The command that frees quota. Defragmentation is not suggested, because the quota does not count the space
+/// that it frees.
 fn compact(node: &Node) -> String {
     format!("quorate compact {}", node.revision)
 }
