@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 /// requests, which put them into the queue. A third turn makes no measurable difference, and neither does waiting for a
 /// batch to fill.
 const TURNS: usize = 2;
-/// After this many batches in a row with a single request, which met no other, requests count as coming one at a time.
+/// Number of consecutive single-request batches without overlap after which requests count as sequential.
 const CROWDED_BATCHES: u32 = 8;
 
 /// Waits for an item in a queue and adds it to `batch`, together with the items of all requests that have already
@@ -40,7 +40,7 @@ pub(crate) fn fill<T>(queue: &mut mpsc::Receiver<T>, batch: &mut Vec<T>, max: us
 /// Remembers whether requests have overlapped lately, and so whether it pays to look for more of them.
 #[derive(Default)]
 pub(crate) struct OverlapDetector {
-    /// For how many more batches to look.
+    /// Number of further batches for which senders get to run first.
     batches: u32,
 }
 

@@ -12,7 +12,7 @@ const CGROUPS: &str = "/sys/fs/cgroup";
 /// The files with a limit for memory, of cgroups v2 and v1.
 const MEMORY_LIMITS: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_bytes"];
 
-/// The files exist from the start on, but their values can change.
+/// The files to read. They are located once, but read for each sample, because their values can change.
 static SOURCES: LazyLock<Sources> = LazyLock::new(Sources::find);
 
 /// The figures at one moment.
