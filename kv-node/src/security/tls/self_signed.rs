@@ -31,9 +31,9 @@ pub struct Own {
     pub client: Option<ServerFiles>,
     /// The files for connections from members, also relative to the data directory.
     pub peer: Option<ServerFiles>,
-    /// The hosts that they are for.
+    /// The hosts that the certificates are issued for.
     pub hosts: Vec<String>,
-    /// How many years they are valid.
+    /// Validity of the certificates in years.
     pub years: u16,
 }
 
