@@ -193,7 +193,7 @@ fn read(path: &Path, site: &Site) -> Result<(Attempt, Option<Vote>), SurvivorErr
     if data.point.last_applied.is_none() && log.last.is_none() && log.is_end_certain {
         return Err(SurvivorError::Empty);
     }
-    // Like a node, it can do without authors.
+    // Like a node, recovery tolerates missing author records.
     if !data.losses.has_all_writes() {
         return Err(damaged(path, &data.losses.problems.join("; ")));
     }

@@ -41,7 +41,7 @@ enum RepairError {
     Loss(#[from] Loss),
     #[error("the store is damaged or incomplete as well")]
     StoreDamaged,
-    /// Another start may succeed.
+    /// A storage error, which may not recur at the next start.
     #[error(transparent)]
     Failed(#[from] StorageError),
 }
@@ -110,7 +110,8 @@ impl Running {
         }
     }
 
-    /// Keeps the sole member of a cluster, whose log is older than its store, from using a term again. No peer can tell it so.
+    /// Prevents the sole member of a cluster from reusing a term if its log is older than its store. It has
+    /// no peer to learn the term from.
     pub(super) async fn catch_up_vote(&self, wal: &Wal, store: &Store) -> Result<(), StorageError> {
         let identity = &self.local.lock().identity().clone();
         let point = RaftPoint::of(store)?;
@@ -125,7 +126,7 @@ impl Running {
     }
 }
 
-/// A bad sector causes an error instead of wrong bytes.
+/// Whether an error may indicate corruption. A bad sector causes an I/O error instead of wrong bytes.
 fn may_be_damage(error: &OpenError) -> bool {
     match error {
         OpenError::Io { source, .. } => {
@@ -167,7 +168,8 @@ fn repair_log(data_dir: &Path, identity: &Identity, open_store: &OpenStore) -> R
     Ok(())
 }
 
-/// The log may have the last good copy of a value.
+/// Verifies and syncs the store before the log is repaired, because the log may hold the last intact copy of
+/// a value.
 fn verify_and_sync(store: &Store) -> Result<(), StoreFault> {
     let mut scrub = Scrub::default();
     while store.scrub_step(&mut scrub, VERIFIED_BYTES)? {}

@@ -217,7 +217,7 @@ impl Running {
             listen_all(&settings.listen_client, &tls.client, "--listen-client-urls").await?;
         let mut metrics_ports =
             listen_all(&settings.listen_metrics, &tls.client, "--listen-metrics-urls").await?;
-        // Last, because a flag may name an address of IPv6 with one of these ports.
+        // Bind the IPv6 wildcards last, because a flag may name an IPv6 address with one of these ports.
         if !settings.ipv4_only {
             add_ipv6(&mut peer_ports, "--listen-peer-urls");
             add_ipv6(&mut client_ports, "--listen-client-urls");

@@ -99,7 +99,7 @@ impl Running {
                 "stopping before all proposals of other nodes are answered: their outcome is unknown"
             );
         }
-        // Another node that stops may have handed over to this one.
+        // Another stopping node may have transferred leadership to this one.
         note_lead();
         // The peer ports stay open for a moment, to deliver those outcomes.
         closing::token(&node.inner.raft).cancel();

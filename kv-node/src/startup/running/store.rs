@@ -39,7 +39,7 @@ const ASK_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The store of a starting node.
 pub(super) struct Opened {
     pub(super) store: Store,
-    /// Whether a snapshot should have replaced it, and has not.
+    /// Whether an attempt to replace the store with a snapshot has failed.
     pub(super) is_replacement_failed: bool,
 }
 
@@ -104,7 +104,7 @@ impl Opening<'_> {
         Ok(store)
     }
 
-    /// Repairs or replaces a store with which the node could also run.
+    /// Tries to repair or replace a store that is damaged but usable.
     async fn improve(&self, store: Store) -> Result<Opened, RunError> {
         let round = loop {
             match Round::run(&store, &self.peers).await {
@@ -127,7 +127,7 @@ impl Opening<'_> {
         })
     }
 
-    /// Gets a state for a store that has none.
+    /// Recovers a store whose state cannot be loaded, by fetching keys from peers or by replacing the store.
     async fn complete(&self, store: Store, reason: String) -> Result<Store, RunError> {
         tracing::error!(
             reason,

@@ -33,7 +33,7 @@ pub(super) struct Context<'a> {
     pub(super) scratch: &'a Path,
 }
 
-/// A store with the log on top.
+/// A store onto which the log has been replayed.
 pub(crate) struct Attempt {
     /// The index of the store; `None` if only the log was used.
     pub(super) source: Option<PathBuf>,
@@ -175,7 +175,7 @@ impl Attempt {
         self.losses.problems.append(&mut self.problems);
     }
 
-    /// The lower, the better.
+    /// Ranks the attempt by what it has lost. Lower is better.
     pub(super) fn cost(&self) -> (bool, bool, bool, u64, usize) {
         let losses = &self.losses;
         let entries: u64 = self.missing.iter().map(|gap| gap.end - gap.start).sum();

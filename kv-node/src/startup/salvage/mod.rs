@@ -131,7 +131,7 @@ fn folder_of(file: &Path) -> io::Result<PathBuf> {
     file.parent().unwrap_or(&file).canonicalize()
 }
 
-/// Gives a file its name, unless that has been taken meanwhile.
+/// Moves the finished backup to `to`, unless that path has been created meanwhile.
 fn publish(ready: &Path, to: &Path, folder: &Path) -> io::Result<()> {
     match fs::hard_link(ready, to) {
         // Some file systems have no links.

@@ -161,7 +161,7 @@ impl<'a> Report<'a> {
     }
 }
 
-/// A key on one line, in a form that no other key has.
+/// Displays a key unambiguously on one line.
 struct Quoted<'a>(&'a [u8]);
 
 impl fmt::Display for Quoted<'_> {

@@ -25,12 +25,12 @@ use crate::data_dir::{
 const CLOSING_WAIT_MAX: Duration = Duration::from_secs(5);
 const CLOSING_POLL: Duration = Duration::from_millis(5);
 
-/// What is left of a node.
+/// The stores and the log that were found in a node's directory.
 pub(crate) struct Site {
     dir: PathBuf,
-    /// Whether that is a store, and not a data directory.
+    /// Whether the given path is a store rather than a data directory.
     pub(super) is_store: bool,
-    /// The newest first.
+    /// The store directories, newest first.
     pub(super) stores: Vec<PathBuf>,
     log: Option<PathBuf>,
     pub(crate) identity: Option<Identity>,
@@ -78,7 +78,7 @@ impl Site {
         })
     }
 
-    /// Whether a canonical path is among what is read.
+    /// Whether a canonical path is inside the directories being salvaged.
     pub(super) fn contains(&self, path: &Path) -> bool {
         self.log
             .iter()
@@ -131,7 +131,7 @@ fn recency(name: &str) -> Option<u64> {
     }
 }
 
-/// Accepts what the node was given, and the directory of the log itself.
+/// Finds the log directory, given either the node's `--wal-dir` or the log directory itself.
 fn log_in(wal_dir: &Path) -> io::Result<PathBuf> {
     wal_dir
         .join("quorate")
