@@ -95,12 +95,12 @@ impl Event {
         *self.encoded_len[usize::from(with_previous)].get_or_init(measure)
     }
 
-    /// Notes that it was put into an inbox. Returns whether it was in none before.
+    /// Notes that the event was put into an inbox. Returns whether it was in none before.
     pub(super) fn enter_inbox(&self) -> bool {
         self.waiting.fetch_add(1, Ordering::AcqRel) == 0
     }
 
-    /// Notes that it was taken from an inbox. Returns whether it is in none now.
+    /// Notes that the event was taken from an inbox. Returns whether it is in none now.
     pub(super) fn leave_inbox(&self) -> bool {
         self.waiting.fetch_sub(1, Ordering::AcqRel) == 1
     }

@@ -185,7 +185,7 @@ impl Feed {
         self.hub.published()
     }
 
-    /// Whether the watches had trouble keeping up with the writes when they got their last notifications.
+    /// Whether the watches were lagging behind the writes when they got their last notifications.
     pub(crate) fn is_late(&self) -> bool {
         self.is_late
     }
@@ -458,7 +458,7 @@ impl Feed {
 }
 
 impl Notification {
-    /// The watch it is for.
+    /// The watch that the notification is for.
     pub fn watch(&self) -> WatchKey {
         match self {
             Notification::Events { watch, .. } | Notification::Compacted { watch, .. } => *watch,

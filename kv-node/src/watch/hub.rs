@@ -229,7 +229,7 @@ impl Hub {
             if at.main > compacted {
                 interned.event(at, record)
             } else {
-                // A shared one could have a previous value that has been compacted since.
+                // A shared event could have a previous value that has been compacted since.
                 Arc::new(Event::new(at, record))
             }
         };
