@@ -131,7 +131,7 @@ async fn a_lost_or_damaged_store_is_rebuilt_from_log_and_peers() {
     std::fs::remove_dir_all(machines[2].dir.join("store")).unwrap();
     nodes.push(start(machines[2].config("n2", static_list(&machines))).await);
     until_equal(&nodes).await;
-    // Now it does not, so the store is rebuilt from a peer's snapshot.
+    // Once the log is purged, the store is rebuilt from a peer's snapshot.
     nodes[0].put_keys(400, "w").await;
     until("the log is purged", || nodes[2].node.wal().purged().is_some()).await;
     nodes.pop().unwrap().stop().await;

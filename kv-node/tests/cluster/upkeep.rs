@@ -79,7 +79,8 @@ async fn a_leader_whose_disk_stands_still_hands_over() {
         .enumerate()
         .map(|(i, (machine, stuck))| {
             let stuck = stuck.clone();
-            // The leader gives up after three election timeouts. Values below a second do not shorten that.
+            // The leader transfers leadership after three election timeouts. Values below a second do not
+            // shorten that.
             let config = Config {
                 election_timeout_ms: 1000,
                 ..machine.config(&format!("n{i}"), list.clone())
