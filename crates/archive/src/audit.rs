@@ -7,20 +7,21 @@ use crate::{
     log::{cover, hole_after, name_of},
 };
 
-/// While there are changes, a full backup is taken at least this often, …
+/// The longest interval between full backups while there are changes.
 const INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// … and once the segments since the last one have this size, or a quarter of its own if that is more. They are compressed, so a restore
-/// then reads about twice as much as the store has.
+/// A full backup is also due once the segments since the last one reach this size, or a quarter of that
+/// backup's size if that is more. Segments are compressed, so a restore then reads about twice the size of
+/// the store.
 const LOG_BYTES_MIN: u64 = 64 << 20;
 
 /// What an archive has for a restore of its newest point.
 #[derive(Debug)]
 pub enum Audit {
-    /// This backup, and all segments since.
+    /// A full backup and all later segments are present.
     Restorable {
         /// The backup.
         backup: Box<BackupInfo>,
-        /// Whether the next one is due.
+        /// Whether the next full backup is due.
         is_due: bool,
     },
     /// The span has no backup yet.
@@ -31,7 +32,7 @@ pub enum Audit {
     NoHead(ArchiveError),
 }
 
-/// Audits one timeline again and again. It lists objects, and reads only a few.
+/// Audits one timeline periodically. It lists objects, and reads only a few.
 #[derive(Debug, Default)]
 pub struct Auditor {
     /// The backup whose next segment is known to continue it.
@@ -78,7 +79,7 @@ impl Auditor {
         }
         let later = objects.iter().filter(|object| object.first > after);
         let is_long = later.map(|object| object.bytes).sum::<u64>() >= LOG_BYTES_MIN.max(last.bytes / 4);
-        // One from the future had a wrong clock, and would otherwise never grow old.
+        // A backup from the future had a wrong clock, and would otherwise never grow old.
         let is_old = Duration::from_millis(now_ms.abs_diff(last.unix_ms)) >= INTERVAL.min(retention / 2);
         let is_behind = head.header.to.index > last.position.index;
         // After a change of the flags, everything from now on is to be protected by the new ones.
@@ -105,7 +106,7 @@ impl Auditor {
             return Err(archive.damaged(&name_of(head.timeline, last, last), "cannot be read"));
         }
         if let Some(missing) = hole.filter(|missing| *missing <= head.header.sequence) {
-            // A list can miss what is being merged. A reader looks again.
+            // A listing can miss objects that are being merged. A log reader retries the listing.
             archive.log(head.timeline, missing).next().await?;
         }
         if self.linked.as_ref() == Some(&backup.name) {
@@ -115,7 +116,7 @@ impl Auditor {
         let named = archive.log(head.timeline, backup.after).next().await;
         let is_linked = match named {
             Ok(segment) => segment.is_some_and(|segment| segment.hash == backup.after_hash),
-            // A restore begins with the next one.
+            // A restore begins with the next segment.
             Err(ArchiveError::Damaged { .. }) => {
                 archive.log_after(head.timeline, backup).next().await?.is_some()
             }

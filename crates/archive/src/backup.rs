@@ -25,7 +25,7 @@ pub struct BackupInfo {
     pub name: String,
     /// The cluster.
     pub cluster_id: u64,
-    /// What it contains.
+    /// The position in the change stream at which the backup was taken.
     pub position: Position,
     /// When it was taken, in milliseconds since 1970.
     pub unix_ms: u64,
@@ -44,10 +44,10 @@ pub struct BackupInfo {
     /// A hash of the public keys to which it is encrypted.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) recipients: String,
-    /// For a timeline whose segments cannot be read.
+    /// The cluster's lineage, as a fallback if the timeline's segments cannot be read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lineage: Option<Lineage>,
-    /// What is wrong with its object, as far as a list shows that.
+    /// What is wrong with the backup's object, as far as a listing shows.
     #[serde(skip)]
     absence: Option<&'static str>,
 }

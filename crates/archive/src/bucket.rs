@@ -33,7 +33,8 @@ const PARTS: usize = 2;
 const RANGE_BYTES: u64 = 8 << 20;
 const RANGES: usize = 3;
 
-/// Whether a command line means a URL by this, and not a file. Tools that normalize paths turn `s3://b` into `s3:/b`.
+/// Whether a command-line argument is a URL rather than a file path. Tools that normalize paths turn `s3://b`
+/// into `s3:/b`.
 pub fn is_url(text: &str) -> bool {
     text.trim().split_once(":/").is_some_and(|(scheme, rest)| {
         let is_scheme = !scheme.is_empty() && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric());
@@ -52,7 +53,7 @@ pub struct Archive {
     store: Arc<dyn ObjectStore>,
     root: Path,
     url: String,
-    /// Where it is, if that is on this machine.
+    /// The archive's directory, if it is on this machine.
     directory: Option<PathBuf>,
     /// Bytes of all downloads so far.
     received: Arc<AtomicU64>,
@@ -197,7 +198,7 @@ impl Archive {
 
     async fn receive(&self, found: GetResult) -> Result<Bytes, ArchiveError> {
         let mut bytes = Vec::new();
-        // The library would read a file in very small pieces.
+        // `object_store` would read a file in very small pieces.
         if self.directory.is_some() {
             let whole = self.deadline.unless_silent(found.bytes()).await??;
             self.received.fetch_add(whole.len() as u64, Ordering::Relaxed);
@@ -226,7 +227,8 @@ impl Archive {
             Ok(_) => Ok(true),
             Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => {
                 planted!("conflict-counts-as-stored" => return Ok(false));
-                // The library says the same for S3's 409, which only means that the upload is to be repeated.
+                // `object_store` returns the same error for S3's 409, which only means that the upload is to
+                // be repeated.
                 let conflict = || {
                     ArchiveError::Store(format!(
                         "the object store reports a conflict for {name}, but does not have it"
@@ -330,7 +332,7 @@ impl Archive {
             .await??;
         let mut hasher = blake3::Hasher::new();
         if let Err(error) = self.send_parts(&mut *upload, &mut hasher, pieces).await {
-            // The store may be unreachable. Its own rules remove the parts then.
+            // The store may be unreachable. Its lifecycle rules remove the parts then.
             let _ = self.deadline.unless_silent(upload.abort()).await;
             return Err(error);
         }

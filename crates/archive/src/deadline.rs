@@ -12,8 +12,9 @@ use crate::{ArchiveError, error::SILENT};
 
 /// The store may take this long to answer, and to send the next bytes of an answer.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// The library does not tell how far an upload is. The kernel ends a connection whose bytes are not taken for 30 s (`TCP_USER_TIMEOUT`,
-/// which reqwest sets), so this rate only ends the wait for a store that has taken everything, and never answers.
+/// `object_store` does not report upload progress. The kernel ends a connection whose bytes are not taken for
+/// 30 s (`TCP_USER_TIMEOUT`, which reqwest sets), so this rate only ends the wait for a store that has taken
+/// everything, and never answers.
 const UPLOAD_BYTES_PER_S_MIN: u64 = 16 << 10;
 
 /// The deadlines of the requests to one store. Clones share their extensions.

@@ -101,7 +101,7 @@ impl Recipients {
 /// Encrypts a file piece by piece, or passes it on as it is.
 pub struct Encryptor(Option<(Box<StreamWriter<Output>>, Output)>);
 
-/// What the library has written so far.
+/// The ciphertext that `age` has written so far.
 #[derive(Clone, Default)]
 struct Output(Arc<Mutex<Vec<u8>>>);
 

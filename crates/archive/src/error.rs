@@ -24,7 +24,7 @@ pub enum ArchiveError {
     /// An object is missing, truncated or altered.
     #[error("{object} {why}")]
     Damaged {
-        /// Its URL.
+        /// The object's URL.
         object: String,
         /// What is wrong with it.
         why: String,
@@ -74,7 +74,7 @@ pub(crate) fn is_transient_status(status: StatusCode) -> bool {
     }
 }
 
-/// The status in a message of the library. The type that has it as a field is private.
+/// The status in a message of `object_store`. The type that has it as a field is private.
 fn status_in(text: &str) -> Option<StatusCode> {
     text.split_once("status code: ")?.1.get(..3)?.parse().ok()
 }
@@ -94,7 +94,7 @@ impl From<object_store::Error> for ArchiveError {
         if let Some(answer) = answer {
             return ArchiveError::Store(format!("the object store answers {answer}"));
         }
-        // The library repeats its causes, except for the last one, such as a refused connection.
+        // `object_store` repeats its causes, except for the last one, such as a refused connection.
         let last = all.rsplit(": ").next().filter(|last| !own.contains(last));
         let text = last.map_or(own.clone(), |last| format!("{own}: {last}"));
         if all.contains("UnknownIssuer") {

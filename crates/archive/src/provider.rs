@@ -49,7 +49,7 @@ pub(crate) fn store_of(url: &Url, retries: Retries) -> Result<Arc<dyn ObjectStor
                 builder = builder.with_checksum_algorithm(Checksum::SHA256);
             }
             for (key, value) in settings("AWS_", variables)? {
-                // As with Amazon's own tools, such an endpoint says enough.
+                // As with Amazon's own tools, an `http://` endpoint is enough to allow plain HTTP.
                 if matches!(key, AmazonS3ConfigKey::Endpoint | AmazonS3ConfigKey::S3Endpoint)
                     && value.starts_with("http://")
                 {
@@ -177,7 +177,7 @@ fn settings<K: FromStr>(
             "_APPLICATION_CREDENTIALS",
             "_CERTIFICATE",
         ]) {
-            // Paths and documents.
+            // The remaining settings are paths and documents.
             None
         } else {
             (!value.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' '))

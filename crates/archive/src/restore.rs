@@ -20,7 +20,7 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Point {
-    /// The last thing that the archive has.
+    /// The newest state in the archive.
     Newest,
     /// The state just before the next revision.
     Revision(i64),
@@ -46,7 +46,7 @@ impl Point {
     }
 }
 
-/// Is told the name of a step, its bytes so far, and about how many it has.
+/// A callback that receives the name of a step, the bytes done, and the estimated total.
 pub type Progress<'a> = &'a (dyn Fn(&'static str, u64, u64) + Sync);
 
 /// The state at a point. Its keys are in files without names; only leases, users and roles are in memory.
@@ -183,7 +183,8 @@ impl Archive {
             authors: Spool::new(dir)?,
         };
         let obstacle = match self.replay(timeline, &mut restored, point, progress).await {
-            // The segments that it has seen were lost, and written again. An earlier backup leads to them.
+            // The segments that this backup refers to were lost, and written again. An earlier backup leads
+            // to them.
             Err(ArchiveError::Damaged { why, .. })
                 if why == UNLINKED && restored.reached == backup.reached() =>
             {
@@ -308,7 +309,7 @@ impl Restored {
             .chain(self.records.items().map(|record| Ok(record?)))
     }
 
-    /// What a cluster continues that is restored from it.
+    /// The history that a cluster continues if it is restored from this state.
     #[doc(hidden)]
     pub fn parent(&self) -> Parent {
         Parent {

@@ -34,7 +34,7 @@ pub struct Header {
     pub previous: String,
     /// Where its changes begin.
     pub from: Position,
-    /// Where they end.
+    /// Where the segment's changes end.
     pub to: Position,
     /// The time of the revision at which they end, if it is known.
     pub to_ms: Option<u64>,
@@ -50,7 +50,7 @@ pub struct Header {
     /// The newest timeline that the cluster has seen while it was the primary, see `choice`.
     #[serde(default)]
     pub(crate) newest_seen: u32,
-    /// Of all times in the timeline so far.
+    /// The backward clock steps among all timestamps of the timeline so far.
     #[serde(default)]
     pub(crate) clock: ClockSteps,
 }

@@ -80,7 +80,7 @@ const END: Position = Position {
 };
 
 impl Shipper {
-    /// Sends nothing yet.
+    /// Creates a shipper without sending any request.
     pub fn new(archive: Archive) -> Shipper {
         Shipper {
             archive,
@@ -272,7 +272,7 @@ impl Shipper {
         let latest = timelines.iter().rev().find_map(|timeline| timeline.head.as_ref());
         self.check_encryption(cluster, latest.is_some_and(|head| head.is_encrypted))?;
         if let Some(directory) = self.archive.local_path() {
-            // The library would let everybody read it.
+            // `object_store` would create the directory world-readable.
             kv_process::private::create_dir(directory)?;
         }
         // If an operator has deleted the newest timeline, others may still remember its number.
@@ -431,7 +431,7 @@ async fn continuity(cluster: &impl Cluster, header: &Header) -> Result<Continuit
             return Ok(Continuity::RolledBack);
         }
         (own, Some(writer)) => own.is_some_and(|own| identity(&own) == identity(writer)),
-        // If the cluster had written this, it would have signed it.
+        // If this cluster had written the segment, the header would name it as the writer.
         (Some(own), None) if evidence == Evidence::Lacking => header.to.revision <= own.lineage.since,
         (_, None) => evidence != Evidence::Contradicts,
     };

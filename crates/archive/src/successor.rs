@@ -55,7 +55,8 @@ fn name_of(timeline: u32) -> String {
 pub struct Fence {
     /// Who takes over.
     pub successor: Successor,
-    /// From whom. The object can outlast its attempt, and must not stop a later primary. Release 0.1.2 neither writes nor reads this.
+    /// The term of the primary to fence. The object can outlast its attempt, and must not stop a later
+    /// primary. Release 0.1.2 neither writes nor reads this.
     pub primary_term: Option<PrimaryTerm>,
 }
 

@@ -80,7 +80,7 @@ impl Timeline {
         }
     }
 
-    /// The timelines between which and this one only an operator can choose.
+    /// The competing timelines: only an operator can choose between them and this one.
     #[doc(hidden)]
     pub fn rivals(&self) -> &[u32] {
         &self.rivals

@@ -52,9 +52,9 @@ fn to_merge(objects: &[LogObject]) -> Option<&[LogObject]> {
     None
 }
 
-/// What the retention lets go.
+/// The objects that are past the retention period.
 struct Expiry<'a> {
-    /// The backup that replaces all of it.
+    /// The full backup that supersedes the expired objects.
     kept: &'a BackupInfo,
     backups: &'a [BackupInfo],
     objects: Vec<LogObject>,
@@ -62,7 +62,7 @@ struct Expiry<'a> {
 }
 
 impl<'a> Expiry<'a> {
-    /// `None` if that is nothing.
+    /// Returns `None` if nothing has expired.
     fn of(timelines: &'a [Timeline], head: &Head, now_ms: u64, retention: Duration) -> Option<Expiry<'a>> {
         let own = timelines
             .iter()
@@ -149,7 +149,7 @@ impl Archive {
             let last = run[run.len() - 1].last;
             let merged = self.join(timeline, run, from).await?;
             let bytes = merged.len() as u64;
-            // If it exists, an earlier leader has merged the same.
+            // If the object exists, an earlier leader has merged the same segments.
             self.create(&name_of(timeline, first, last), merged.into())
                 .await?;
             objects.push(LogObject { first, last, bytes });
@@ -215,7 +215,7 @@ impl Archive {
         {
             return Err(self.damaged(&expiry.kept.name, ALTERED));
         }
-        // Descriptions first, so that none names what is gone.
+        // Delete the descriptions first, so that none refers to a deleted backup.
         self.delete(expiry.backups.iter().map(BackupInfo::info_name).collect())
             .await?;
         self.delete(expiry.backups.iter().map(|old| old.name.clone()).collect())

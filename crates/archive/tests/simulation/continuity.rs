@@ -1,4 +1,4 @@
-//! Times between the end of one timeline and the first full backup of the next.
+//! Tests restores to times between the end of one timeline and the first full backup of the next.
 
 use kv_archive::{ArchiveError, Point, Shipped, Shipper};
 use kv_core::{Command, Put};
@@ -21,7 +21,7 @@ impl World {
         world
     }
 
-    /// One every 10 ms.
+    /// Writes `count` keys, one every 10 ms.
     pub(crate) fn put_keys(&mut self, count: usize) {
         for _ in 0..count {
             self.source.apply(Command::Put(Put {
@@ -37,7 +37,7 @@ impl World {
         leader
     }
 
-    /// The timeline and the revision.
+    /// Restores to a point in time, and returns the timeline and revision that were chosen.
     async fn at(&self, unix_ms: u64) -> Result<(u32, i64), ArchiveError> {
         let dir = tempfile::tempdir()?;
         let timelines = self.archive.timelines().await?;

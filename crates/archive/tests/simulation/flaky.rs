@@ -13,7 +13,7 @@ use rand::{RngExt, rngs::StdRng};
 #[derive(Debug, Default)]
 pub(crate) struct Flaky {
     objects: InMemory,
-    /// Without it, every request succeeds.
+    /// Chooses the faults to inject. With `None`, every request succeeds.
     pub(crate) chance: Mutex<Option<StdRng>>,
     late: Mutex<Vec<(Path, PutPayload, PutOptions)>>,
 }

@@ -1,4 +1,5 @@
-//! Histories stay apart in an archive, and a timeline that has lost its end says so.
+//! Tests that an archive keeps diverged histories apart, and reports a timeline whose newest segments are
+//! lost.
 
 use std::time::Duration;
 
@@ -98,7 +99,7 @@ async fn a_history_that_is_founded_again_is_a_fork() {
         let shared = if is_compacted { 1 } else { IMAGE };
         assert_eq!(shipped.unwrap(), Shipped::RolledBack(shared), "{case:?}");
 
-        // As the leader does then.
+        // Start a new lineage, as the leader does when it detects a rollback.
         let history = &mut world.source.writer.as_mut().unwrap().lineage;
         *history = Lineage::founded(FORK, revision).forked_from(Some(history), shared, false);
         world.settle().await;

@@ -77,7 +77,7 @@ impl World {
         Ok(())
     }
 
-    /// A new leader makes the archive complete.
+    /// Stops injecting faults, and lets a new leader complete the archive.
     async fn settle(&self) {
         *self.objects.chance.lock() = None;
         let mut leader = Shipper::new(self.archive.clone());
@@ -114,7 +114,8 @@ impl World {
         }
     }
 
-    /// Checks that every revision that the archive lists is restored exactly, and that the others are either that or refused.
+    /// Checks that every revision that the archive lists is restored exactly, and that the others are either
+    /// restored exactly or refused.
     async fn check(&self, timelines: &[Timeline]) {
         let dir = tempfile::tempdir().unwrap();
         let spans = self.archive.spans(&timelines[0]).await.unwrap();

@@ -1,4 +1,4 @@
-//! A real store in the place of a cluster, and what it has been at each revision.
+//! A real store that stands in for a cluster, with a record of its state at each revision.
 
 use std::collections::BTreeMap;
 
@@ -24,9 +24,9 @@ pub(crate) struct Source {
     pub(crate) store: Store,
     pub(crate) now_ms: u64,
     pub(crate) moments: BTreeMap<i64, Moment>,
-    /// Its identity, if it has a cluster configuration.
+    /// The cluster's identity, if it has a cluster configuration.
     pub(crate) writer: Option<Writer>,
-    /// How much is read at a time.
+    /// The size limit of one read, in bytes.
     bytes_max: usize,
     cluster_id: u64,
 }
