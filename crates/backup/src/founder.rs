@@ -47,7 +47,7 @@ impl Founder {
         Ok(Some(serde_json::from_slice(&fs::read(file)?)?))
     }
 
-    /// Where it is stored.
+    /// The path of the founder's file in a data directory.
     pub fn file(dir: &Path) -> PathBuf {
         dir.join(FILE)
     }

@@ -8,9 +8,9 @@
 //! SHA-256 of everything above
 //! ```
 //!
-//! The same frames always result in the same bytes, and a reader that reaches the end has verified every bit.
-//! From the length of the file, etcd's own client recognizes it as a snapshot that ends with a hash. The node
-//! defines the content of the frames after the manifest, and validates it.
+//! The encoding is deterministic, and a reader that reaches the end has verified every bit. From the length
+//! of the file, etcd's own client recognizes it as a snapshot that ends with a hash. The node defines the
+//! content of the frames after the manifest, and validates it.
 
 use std::io::Read;
 

@@ -146,7 +146,7 @@ impl Changes {
         }
     }
 
-    /// Where they are stored.
+    /// The path of the file with the changes in a data directory.
     pub fn file(dir: &Path) -> PathBuf {
         dir.join(CHANGES_FILE)
     }

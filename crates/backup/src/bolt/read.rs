@@ -220,7 +220,7 @@ pub(crate) struct Entries<'a, F> {
     first: Option<Next>,
     /// The pages from the root to the current leaf.
     path: Vec<Visited>,
-    /// Length of the pages read. More than there are means that pages lead to each other in a circle.
+    /// Length of the pages read. Exceeding the database's size means that the pages form a cycle.
     visited_bytes: u64,
     last: Option<Bytes>,
 }

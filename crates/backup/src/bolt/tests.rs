@@ -117,7 +117,8 @@ fn pairs_of(lengths: impl IntoIterator<Item = (usize, usize)>) -> Pairs {
 
 /// Buckets with runs of entries of equal lengths. Long keys make trees deep with few entries.
 fn shapes() -> impl Strategy<Value = Vec<Vec<(usize, usize)>>> {
-    // Around those of revisions, and those of which three, two and one fill a branch. The last one is bbolt's limit.
+    // Key lengths near that of a revision, and lengths at which three, two and one fill a branch. The last
+    // one is bbolt's limit.
     let key = prop_oneof![
         8 => 17..=18_usize, 8 => 2..1400_usize, 2 => 1343..=1345_usize, 2 => 2023..=2025_usize, 2 => 4063..=4065_usize,
         1 => Just(32_768_usize),

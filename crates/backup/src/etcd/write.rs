@@ -203,7 +203,7 @@ impl State {
                 MetadataEntry::Clock { .. } | MetadataEntry::Alarm(_) | MetadataEntry::Source(_) => {}
             }
         }
-        // The bytes of negative numbers are the larger ones.
+        // Keys sort as bytes, which puts negative lease IDs last.
         leases.sort();
         let (index, term) = self.applied;
         let mut meta = vec![(APPLIED.to_vec(), index.to_be_bytes().to_vec())];
