@@ -29,7 +29,7 @@ impl Gap {
 /// A time without an acknowledged write that was longer than usual.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Pause {
-    /// Its length in milliseconds, so far if it has not ended.
+    /// The length of the gap in milliseconds, so far if it has not ended.
     pub ms: u64,
     /// When it ended, in Unix milliseconds; `None` while it lasts.
     pub ended_at_unix_ms: Option<u64>,

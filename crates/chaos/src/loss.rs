@@ -16,7 +16,7 @@ use crate::{
 /// Load on a healthy archive before the loss.
 const HEALTHY_FOR: Duration = Duration::from_secs(2);
 
-/// What a loss has left.
+/// The result of destroying and restoring the cluster.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Loss {
     /// When the nodes were killed, in nanoseconds since the run began.

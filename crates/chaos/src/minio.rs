@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 const BUCKET: &str = "quorate";
 const USER: &str = "quorate";
 const READY_WITHIN: Duration = Duration::from_secs(60);
-/// Pause between two looks whether it is ready.
+/// Interval between readiness checks.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// A running server with one bucket. It is killed when this is dropped.
@@ -89,7 +89,7 @@ impl Minio {
         let endpoint = format!("http://{}", self.address);
         owned([
             ("AWS_ENDPOINT_URL", &endpoint),
-            // This one takes precedence, if the user has set it.
+            // This variable takes precedence, if the user has set it.
             ("AWS_ENDPOINT_URL_S3", &endpoint),
             ("AWS_REGION", "us-east-1"),
             ("AWS_ACCESS_KEY_ID", USER),

@@ -31,7 +31,7 @@ impl Cluster {
     /// Runs a command of a build, and returns its standard output.
     pub(crate) async fn quorate(&self, build: Build, arguments: &[&str]) -> anyhow::Result<String> {
         let mut command = Command::new(self.site()?.binary(build)?);
-        // Ctrl-C in the terminal must not end it halfway: the current fault is completed first.
+        // Ctrl-C in the terminal must not end the command halfway: the current fault is completed first.
         let output = command.args(arguments).process_group(0).output().await?;
         ensure!(
             output.status.success(),

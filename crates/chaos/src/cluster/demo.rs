@@ -20,7 +20,7 @@ const END_POLL: Duration = Duration::from_millis(200);
 
 /// A running demo.
 pub(crate) struct Demo {
-    /// Its data directory.
+    /// The demo's data directory.
     pub(crate) dir: PathBuf,
     /// The directory of the run, for the data and logs of guests.
     out: PathBuf,
@@ -118,7 +118,7 @@ impl Demo {
             format!("--listen-peer-urls={peer_url}"),
             format!("--initial-advertise-peer-urls={peer_url}"),
             format!("--join={}", peers.join(",")),
-            // As a leader, it must remove nobody.
+            // If the guest becomes the leader, it must remove nobody.
             "--reap-after=0".to_owned(),
             // If this process is killed, the node stops, and gives up its membership by itself.
             "--leave-on-terminate".to_owned(),

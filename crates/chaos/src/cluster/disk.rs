@@ -1,6 +1,7 @@
 //! The disk of one node: a file system in a file, which can be filled up or frozen, so that every write waits.
 //!
-//! It is mounted in the mount namespace of the sandbox (see [`crate::sandbox`]), and disappears with it.
+//! The file system is mounted in the mount namespace of the sandbox (see [`crate::sandbox`]), and disappears
+//! with it.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

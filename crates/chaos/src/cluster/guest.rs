@@ -61,7 +61,7 @@ impl Cluster {
         if is_voter {
             self.promote(new.id).await?;
         }
-        // Only now, because clients would slow it down while it catches up.
+        // Publish the guest's endpoint only now, because clients would slow it down while it catches up.
         self.publish();
         Ok(name)
     }
@@ -93,7 +93,7 @@ impl Cluster {
             return Ok(());
         };
         if let Body::Container(container) = &self.node(&name)?.body {
-            // After a restart, it would join as yet another member.
+            // After a restart, the guest would join as yet another member.
             container.disable_restarts()?;
         }
         remove_member(&self.client()?, &name, &earlier).await?;

@@ -1,7 +1,7 @@
 //! A network for one run: a namespace for each node, connected by a bridge, with rules that drop packets.
 //!
-//! It needs `ip`, `nft` and `nsenter`. The process must be in a sandbox (see [`crate::sandbox`]); the network
-//! disappears with it.
+//! The network needs `ip`, `nft` and `nsenter`. The process must be in a sandbox (see [`crate::sandbox`]);
+//! the network disappears with it.
 
 use std::collections::BTreeSet;
 use std::io::Write;

@@ -12,7 +12,7 @@ use crate::{
 
 /// The features that depend on the releases of the members.
 pub(crate) struct Features {
-    /// Its nodes have the same names as those of the primary.
+    /// The standby's nodes have the same names as those of the primary.
     standby: Cluster,
     recorder: Recorder,
     /// Two builds of one release have the same number.
