@@ -85,7 +85,8 @@ impl Model<'_> {
             && self.after(rewrite, revision - 1).as_ref() == Some(self.at(revision))
     }
 
-    /// Finds one of the `unknown` requests for a revision, if necessary by giving other revisions other ones.
+    /// Finds one of the `unknown` requests for a revision, if necessary by reassigning the requests of other
+    /// revisions.
     fn assign(
         &self,
         revision: u64,

@@ -54,7 +54,7 @@ pub(super) fn wrong(session: &Session<'_>, names: &Names, replayed: &Replayed<'_
 
 /// A received event.
 struct Delivered<'a> {
-    /// Its revision and its key.
+    /// The event's revision and key.
     place: (u64, Option<Id>),
     event: &'a Event,
     /// Whether the event must contain the previous state.

@@ -63,7 +63,7 @@ impl Simulation {
         format!("v{}", self.values)
     }
 
-    /// Usually the current value.
+    /// The value that a comparison expects, usually the key's current one.
     fn expected(&mut self, key: &str) -> Option<String> {
         let there = self.store.now.get(key).map(|kv| kv.value.clone());
         if self.random.chance(800) {
