@@ -127,8 +127,9 @@ impl Authorship {
 impl Command {
     /// Like [`Command::by`]. A command that can change keys, leases or users also gets the time and the address of its request.
     ///
-    /// They travel as a second caller inside the first, with the address as the name and the time as the revision. Releases without
-    /// authors ignore an inner caller, so a cluster can be upgraded, and rolled back, with such entries in its log.
+    /// The time and address travel as a second caller inside the first, with the address as the name and the
+    /// time as the revision. Releases without authors ignore an inner caller, so a cluster can be upgraded,
+    /// and rolled back, with such entries in its log.
     pub fn sent(self, caller: Caller, unix_ms: u64, address: String) -> Command {
         let can_have_origin = match &self {
             Command::Put(_) | Command::DeleteRange(_) | Command::Auth(_) => true,

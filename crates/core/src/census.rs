@@ -15,7 +15,8 @@ use crate::key_map::Summary;
 
 /// A subtree remembers up to one creation or deletion for this many keys, which is a byte per key on each level of the tree.
 const KEYS_PER_CHANGE: usize = 8;
-/// Bounds of that number. The upper one limits the time that a write spends on forgetting.
+/// Bounds on the number of changes that a subtree remembers. The upper one limits the time that a write
+/// spends discarding old ones.
 const CHANGES_MIN: usize = 256;
 const CHANGES_MAX: usize = 1 << 18;
 

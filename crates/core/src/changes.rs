@@ -78,7 +78,7 @@ impl MetadataStep {
         (!step.entries.is_empty()).then_some(step)
     }
 
-    /// A step that leads from anything to these entries.
+    /// A step that replaces all metadata with these entries.
     pub fn complete(at: Position, entries: Vec<MetadataEntry>) -> MetadataStep {
         let encoded = |entry: MetadataEntry| (entry.key().to_bytes(), Some(entry.to_bytes()));
         MetadataStep {
@@ -104,13 +104,13 @@ impl MetadataStep {
 pub struct Changes {
     /// The cluster.
     pub cluster_id: u64,
-    /// Where they begin.
+    /// Where the changes begin.
     pub from: Position,
-    /// Where they end.
+    /// Where the changes end.
     pub to: Position,
     /// The time of the revision of `from`, if it is known. It tells two histories with the same numbers apart.
     pub from_ms: Option<u64>,
-    /// When they were read, in milliseconds since 1970.
+    /// When the changes were read, in milliseconds since 1970.
     pub read_ms: u64,
     /// The cluster's revision when the changes were read. If `to` has reached it, the reader has caught up.
     pub newest: i64,
@@ -133,7 +133,7 @@ fn options() -> impl Options {
 }
 
 impl Changes {
-    /// Encodes them. Archives keep this encoding, so it never changes.
+    /// Encodes the changes. Archives keep this encoding, so it never changes.
     pub fn to_bytes(&self) -> Vec<u8> {
         options()
             .serialize(self)
@@ -150,7 +150,7 @@ impl Changes {
         self.from.revision == self.to.revision && self.metadata.is_empty()
     }
 
-    /// Whether they are all there was when they were read.
+    /// Whether the reader had caught up with the cluster when these changes were read.
     pub fn are_current(&self) -> bool {
         self.to.revision >= self.newest
     }

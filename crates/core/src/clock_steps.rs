@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 const DISORDER_MS: u64 = 1_000;
 /// A time that is this far ahead of the reader's clock is wrong.
 const AHEAD_MS: u64 = 60_000;
-/// Beyond this, the oldest steps become one, which puts more times in doubt.
+/// Beyond this many steps, the oldest are merged, which puts more times in doubt.
 const STEPS_MAX: usize = 32;
 
 /// A clock has gone back.
@@ -49,7 +49,7 @@ pub type Stamp = (i64, u64);
 pub struct ClockSteps {
     /// The latest time since the last step.
     pub latest_ms: u64,
-    /// In order.
+    /// The steps, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<ClockStep>,
 }

@@ -61,7 +61,7 @@ impl Command {
         let Command::As { caller, command } = self else {
             return (&Caller::Anonymous, self);
         };
-        // An inner one is no caller, see `Command::sent`.
+        // A nested `As` carries the request's origin, not a caller, see `Command::sent`.
         (caller, command.split().1)
     }
 

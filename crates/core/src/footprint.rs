@@ -16,8 +16,9 @@ pub(crate) const LEASE_SET_BYTES: u64 = 288;
 
 /// A key in the index, with its writes. Pages have spare capacity, and inner pages repeat some keys.
 ///
-/// One of which only the deletion is left counts half. A compaction keeps the deletions of its own revision, and a full store makes no
-/// later revision: otherwise, deleting all keys and compacting would leave it full forever.
+/// A key of which only the deletion is left counts half. A compaction keeps the deletions of its own
+/// revision, and a full store makes no later revision: otherwise, deleting all keys and compacting would
+/// leave it full forever.
 pub(crate) fn of_key(key_bytes: usize, history: &History) -> u64 {
     let bytes = 24 + key_bytes as u64 * 6 / 5 + history.len() as u64 * WRITE_BYTES;
     let is_gone = history.len() == 1 && history.live().is_none();

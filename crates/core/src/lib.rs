@@ -8,8 +8,9 @@
 //! metadata to store to [`Effects`], and returns the [`Outcome`] for the client. [`State::plan`] decides
 //! which revisions a read has to fetch.
 //!
-//! The same commands in the same order produce the same records and outcomes on every node. That is why this
-//! crate has no clock, randomness, hash maps, I/O or logging, and no dependency that provides them.
+//! The state machine is deterministic: the same commands in the same order produce the same records and
+//! outcomes on every node. That is why this crate has no clock, randomness, hash maps, I/O or logging, and no
+//! dependency that provides them.
 //!
 //! The caller is responsible for storing records and metadata ([`Values`] reads records back), for the
 //! timestamps in commands, for watches (which follow the records), for checking passwords and tokens, and for the API.

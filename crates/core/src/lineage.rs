@@ -15,7 +15,7 @@ const UNKNOWN: u64 = 0;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Lineage {
-    /// Random, and not 0.
+    /// The history's ID: random, and not 0.
     pub id: u64,
     /// The revision at which it got this ID. Later ones were never archived without it.
     pub since: i64,
@@ -59,7 +59,7 @@ pub enum Evidence {
 }
 
 impl Evidence {
-    /// From the times that they have for one revision.
+    /// Compares the timestamps that two clusters have for the same revision.
     pub fn of_times(own_ms: Option<u64>, their_ms: Option<u64>) -> Evidence {
         match own_ms.zip(their_ms) {
             Some((own, theirs)) if own == theirs => Evidence::Confirms,
@@ -70,7 +70,7 @@ impl Evidence {
 }
 
 impl Lineage {
-    /// A history that continues none.
+    /// A new history without ancestors.
     pub fn founded(random: u64, since: i64) -> Lineage {
         Lineage {
             id: random.max(1),

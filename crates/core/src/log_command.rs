@@ -41,9 +41,9 @@ pub enum LogCommand<'a> {
 pub struct Amendment {
     /// The encoded cluster configuration that it replaces; empty for none.
     pub expected: Bytes,
-    /// The new one.
+    /// The new encoded cluster configuration.
     pub cluster_config: Bytes,
-    /// What must not happen under any other cluster configuration, such as a fence.
+    /// A command that must not be applied under any other cluster configuration, such as a fence.
     pub command: Option<Command>,
 }
 

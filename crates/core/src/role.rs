@@ -118,7 +118,7 @@ pub enum Promotion {
 }
 
 impl Promotion {
-    /// The one that is in progress.
+    /// The promotion that is in progress.
     pub fn of(source: Option<Source>) -> Option<Promotion> {
         match source?.cutover {
             0 => None,

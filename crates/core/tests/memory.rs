@@ -71,7 +71,7 @@ fn grant(id: i64) -> Command {
     })
 }
 
-/// The commands for the item with a number.
+/// Returns the commands that create the item with the given number.
 type Load = fn(i64) -> Vec<Command>;
 
 const LOADS: [(&str, Load); 8] = [

@@ -288,7 +288,7 @@ fn changed_credentials_invalidate_earlier_logins() {
             world.state.auth().caller(&name, revision),
             Err(AuthError::InvalidToken)
         );
-        // A new user with the same name does not make it valid again.
+        // A new user with the same name does not make the old login valid again.
         let _ = world.change(user_add("alice"));
         let again = world.apply(alice, put());
         assert_eq!(again, Err(Error::Auth(AuthError::OldRevision)));

@@ -1,7 +1,7 @@
 //! A reference model: the whole content of the store at every revision.
 //!
-//! It is slow but simple, without indexes, sweeps or rollbacks: a transaction works on a copy, which is
-//! discarded if the transaction fails.
+//! The model is slow but simple, without indexes, sweeps or rollbacks: a transaction works on a copy, which
+//! is discarded if the transaction fails.
 
 use std::collections::BTreeMap;
 

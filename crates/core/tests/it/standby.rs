@@ -63,7 +63,7 @@ impl Cluster {
                 compacted,
                 ..Copied::default()
             };
-            // Twice, as after a lost response.
+            // Apply the copy twice, as a retry after a lost response does.
             standby.change(StandbyChange::Copy(copied.clone())).unwrap();
             standby.change(StandbyChange::Copy(copied)).unwrap();
             let restored = standby.disk.restore(&standby.state);
@@ -378,7 +378,7 @@ fn invalid_copies_change_nothing() {
     }
 }
 
-/// Some bugs of etcd have left such keys behind, which it then keeps forever.
+/// Some bugs of etcd have left keys whose lease no longer exists, and etcd keeps them forever.
 #[test]
 fn keys_whose_lease_is_gone_never_expire() {
     let mut standby = Cluster::default();
