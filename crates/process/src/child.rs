@@ -29,7 +29,7 @@ pub const ENDS_WITH_US: [&str; 3] = ["setpriv", "--pdeathsig", "KILL"];
 pub struct NodeFlags<'a> {
     /// The name of the member.
     pub name: &'a str,
-    /// Its data directory.
+    /// The node's data directory.
     pub data_dir: &'a Path,
     /// Where it listens for clients, and what it advertises to them.
     pub client_url: &'a str,
@@ -72,7 +72,7 @@ pub struct Program {
     pub prefix: Vec<String>,
     /// The program.
     pub binary: PathBuf,
-    /// Its arguments.
+    /// The command-line arguments.
     pub arguments: Vec<String>,
     /// Environment variables in addition to those of this process.
     pub environment: Vec<(String, String)>,

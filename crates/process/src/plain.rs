@@ -2,8 +2,8 @@
 //!
 //! Names may contain anything. Printed as they are, they could move the cursor, forge a line, or reverse the text after them.
 //!
-//! They are escaped where they are printed, and not refused where they enter, because etcd accepts them and stored ones must
-//! keep working.
+//! Such characters are escaped where they are printed, and not refused where they enter, because etcd accepts
+//! them and stored ones must keep working.
 
 use std::fmt::{self, Debug, Display, Write};
 

@@ -27,7 +27,7 @@ pub fn asked() -> io::Result<impl Future<Output = ()> + Send + 'static> {
 
 /// Ends the process with an error, unless this is dropped in time.
 ///
-/// It uses its own thread, because all threads of the runtime may be blocked.
+/// The timer uses its own thread, because all threads of the runtime may be blocked.
 #[derive(Debug)]
 pub struct Deadline {
     _dropped: mpsc::Sender<()>,

@@ -40,7 +40,7 @@ impl When {
     #[doc(hidden)]
     pub fn read(text: &str, is_local: bool) -> Result<When, String> {
         let text = kv_input::clean(text);
-        // Only milliseconds that are taken for seconds lead so far.
+        // A time this far in the future can only be milliseconds that were given as seconds.
         if let Some(when) = When::parse_exact(text).filter(|when| !matches!(when, When::At(YEAR_10_000_MS..)))
         {
             return Ok(when);

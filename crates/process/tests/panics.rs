@@ -60,7 +60,7 @@ fn what_is_contained_does_not() {
     let output = process_of("what_is_contained_does_not", async {
         let request = tokio::spawn(contained(async {
             tokio::task::yield_now().await;
-            // Work that it passes to another thread is contained as well.
+            // Work that a contained task passes to another thread is contained as well.
             let handed = tokio::task::spawn_blocking(as_here(|| panic!("a bad value")));
             assert!(handed.await.is_err());
             panic!("a bad request")

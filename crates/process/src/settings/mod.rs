@@ -1,7 +1,8 @@
 //! Normalizes flags and environment variables that come from scripts, env files and templates.
 //!
-//! They are brought into the form that clap expects before it parses them, so that no flag has to care. clap reads variables itself, and
-//! a process cannot safely change its own, so a variable that needs a change is passed as a flag instead.
+//! Values are brought into the form that clap expects before it parses them, so that no flag has to care.
+//! clap reads variables itself, and a process cannot safely change its own, so a variable that needs a change
+//! is passed as a flag instead.
 
 mod line;
 mod names;

@@ -131,7 +131,7 @@ pub(super) fn meant(
     if value_names.any(|name| name.contains("PASSWORD")) {
         return Ok(secret(source, written, warn).to_owned());
     }
-    // Its quotes are for the shell that runs it.
+    // A command keeps its quotes, which are for the shell that runs it.
     if arg.get_value_names().is_some_and(|names| names == ["COMMAND"]) && !clean(written).is_empty() {
         return Ok(written.trim().to_owned());
     }

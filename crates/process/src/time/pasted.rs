@@ -20,7 +20,7 @@ use super::{
 const TEXT_BYTES_MAX: usize = 128;
 /// A time can be this far ahead and still mean the present, because clocks differ.
 const AHEAD_SECONDS_MAX: i64 = 60;
-/// Each stands for several zones.
+/// Abbreviations that stand for more than one time zone.
 const AMBIGUOUS_ZONES: [&str; 7] = ["AST", "BST", "CST", "GST", "IST", "PST", "SST"];
 
 /// Why a text is not taken for a time.
