@@ -307,7 +307,7 @@ pub struct Busy {
     pub writes_per_s: f64,
 }
 
-/// The way of one write: the response of `POST /v1/cluster/trace`.
+/// The trace of one write: the response of `POST /v1/cluster/trace`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Trace {

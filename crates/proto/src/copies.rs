@@ -24,7 +24,7 @@ pub struct Copies {
     pub history: Option<String>,
 }
 
-/// How far the archive is.
+/// The progress of archiving.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -35,7 +35,7 @@ pub struct Archive {
     pub timeline: Option<u32>,
     /// The last revision that it has.
     pub revision: Option<i64>,
-    /// For how long it has been lacking something, in milliseconds.
+    /// How long the archive has been behind the cluster, in milliseconds.
     pub lag_ms: u64,
     /// When the full backup was taken that a restore would begin with, in milliseconds since 1970. Without one, the newest revision
     /// cannot be restored yet.
@@ -140,7 +140,7 @@ impl StandbyState {
     }
 }
 
-/// The part of a cluster in a pair of primary and standby.
+/// The role of a cluster in a pair of primary and standby.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -156,7 +156,7 @@ pub struct Standby {
     pub source_revision: Option<i64>,
     /// The last time at which it had everything that the source had, in milliseconds since 1970; absent if this leader knows none.
     pub complete_unix_ms: Option<u64>,
-    /// For how long it may have been lacking something, in milliseconds.
+    /// How long the standby may have been behind its source, in milliseconds.
     pub lag_ms: u64,
     /// Why the last attempt to follow has failed.
     pub error: Option<String>,
@@ -207,7 +207,7 @@ impl Standby {
                 format!("was replaced by force, and has stopped at revision {revision}")
             }
             state => {
-                // What it last heard says nothing while it cannot follow.
+                // The source's last known revision is stale while the standby cannot follow.
                 let known = self
                     .source_revision
                     .filter(|source| self.error.is_none() || *source > revision);

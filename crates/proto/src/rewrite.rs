@@ -13,7 +13,7 @@ use serde::{
 pub const DUMP_BYTES_MAX: usize = 48 << 20;
 /// Maximum size of a rewrite: the values that it writes, and all keys that it writes or compares. It must fit into an entry of the log.
 pub const REWRITE_BYTES_MAX: usize = 30 << 20;
-/// What each write and each comparison counts besides. Its encoding needs no more.
+/// The overhead counted for each write and comparison, in bytes. Its encoding needs no more.
 pub const OPERATION_BYTES: usize = 24;
 
 /// A key or a value. In JSON, text is a string, and anything else is `{"base64": "…"}`.
