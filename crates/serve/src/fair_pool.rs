@@ -23,13 +23,13 @@ use std::{
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 
-/// When a room is full, one part in this many is cleared at once, so that not every new place has to search for
+/// When the pool is full, 1/N of it is freed at once, so that not every new reservation has to search for
 /// stalled ones.
 const CLEARED_PART: usize = 16;
 
-/// `still_since` of a place that has made no progress yet. It is the first one that its client loses.
+/// `still_since` of a reservation without any progress yet. It is evicted before its client's others.
 const NEVER: u64 = 0;
-/// `still_since` of a place that is in constant use. It is never taken away.
+/// `still_since` of a reservation that is in constant use, and is never evicted.
 const MOVING: u64 = u64::MAX;
 
 /// A fair pool of connections or bytes, with a fixed capacity. Clones share the pool.
@@ -51,11 +51,11 @@ struct Taken {
     next_number: u64,
 }
 
-/// The part of a place that is shared with its room.
+/// The part of a reservation that is shared with its pool.
 #[derive(Debug)]
 pub(crate) struct Seat {
     client: IpAddr,
-    /// Time of the last progress, by the clock of the room.
+    /// Time of the last progress, by the clock of the pool.
     still_since: AtomicU64,
     is_lost: AtomicBool,
     loser: AtomicWaker,
@@ -70,8 +70,7 @@ pub struct Place {
 }
 
 impl Room {
-    /// Creates an empty room of this size. Places that have made no progress for `stall_timeout` can be
-    /// taken away.
+    /// Creates an empty pool of this size. Reservations without progress for `stall_timeout` can be evicted.
     #[must_use]
     pub fn new(size: usize, stall_timeout: Duration) -> Room {
         Room(Arc::new(FairPoolInner {
@@ -82,8 +81,7 @@ impl Room {
         }))
     }
 
-    /// Reserves space of this size for a client; `None` if the room is full and no other place can be taken
-    /// away.
+    /// Reserves space of this size for a client; `None` if the pool is full and nothing can be evicted.
     #[must_use]
     pub fn place(&self, client: IpAddr, size: usize) -> Option<Place> {
         let mut taken = self.0.taken.lock();
@@ -111,14 +109,14 @@ impl Room {
         self.0.taken.lock().total
     }
 
-    /// Milliseconds since the room was opened, counted from 1.
+    /// Milliseconds since the pool was created, counted from 1.
     fn now(&self) -> u64 {
         u64::try_from(self.0.opened.elapsed().as_millis()).map_or(MOVING - 1, |ms| ms + 1)
     }
 }
 
 impl Place {
-    /// Makes the place larger. False if there is not enough space, or if the place is lost.
+    /// Enlarges the reservation. False if there is not enough space, or if it has been evicted.
     #[must_use]
     pub fn grow(&self, more: usize) -> bool {
         self.moved();
@@ -129,7 +127,8 @@ impl Place {
         let Some((own, _)) = taken.seats.get(&self.number) else {
             return false;
         };
-        // A place larger than half of the room counts as half. So it is accepted, and leaves space for others.
+        // A reservation larger than half of the pool counts as half. So it is accepted, and leaves space for
+        // others.
         let more = (own + more).min(size.div_ceil(2)).saturating_sub(*own);
         if taken.total + more > size {
             let timeout_ms = u64::try_from(stall_timeout.as_millis()).unwrap_or(MOVING);
@@ -146,8 +145,8 @@ impl Place {
         true
     }
 
-    /// Corrects the size of a place that was reserved by an estimate. What is in use already cannot be refused, so the room
-    /// can be more than full afterwards.
+    /// Corrects an estimated reservation. Space that is already in use cannot be refused, so the pool can
+    /// exceed its capacity afterwards.
     pub fn resize(&self, size: usize) {
         let size = size.min(self.room.0.size.div_ceil(2));
         let mut taken = self.room.0.taken.lock();
@@ -162,17 +161,18 @@ impl Place {
         self.seat.still_since.store(self.room.now(), SeqCst);
     }
 
-    /// Marks the place as in constant use until [`Place::moved`] is called.
+    /// Marks the reservation as in constant use until [`Place::moved`] is called.
     pub fn moves(&self) {
         self.seat.still_since.store(MOVING, SeqCst);
     }
 
-    /// Marks the place as one without any progress yet. It is the first one that its client loses.
+    /// Marks the reservation as having made no progress yet, so that it is evicted before its client's
+    /// others.
     pub fn never_moved(&self) {
         self.seat.still_since.store(NEVER, Relaxed);
     }
 
-    /// Ready once the place is lost. If several tasks poll, only the last one is woken.
+    /// Ready once the reservation is evicted. If several tasks poll, only the last one is woken.
     pub fn poll_lost(&self, context: &mut Context<'_>) -> Poll<()> {
         self.seat.poll_lost(context)
     }
@@ -180,7 +180,7 @@ impl Place {
 
 impl Seat {
     pub(crate) fn poll_lost(&self, context: &mut Context<'_>) -> Poll<()> {
-        // Register first, so that a loss after the check wakes the task.
+        // Register first, so that an eviction after the check wakes the task.
         self.loser.register(context.waker());
         if self.is_lost.load(Relaxed) {
             Poll::Ready(())
@@ -204,7 +204,7 @@ impl Taken {
         Some(seat)
     }
 
-    /// Takes away places without progress since `before`, until `more` fits below `goal`.
+    /// Evicts reservations without progress since `before`, until `more` fits below `goal`.
     fn clear(&mut self, goal: usize, more: usize, newcomer: u64, before: Option<u64>) {
         let mut of_client: HashMap<IpAddr, usize> = HashMap::new();
         for (size, seat) in self.seats.values() {

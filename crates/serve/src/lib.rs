@@ -1,8 +1,9 @@
 //! Serves HTTP/1.1 and HTTP/2 on a port, to clients that may be careless or hostile.
 //!
-//! No client can block the others. Every shared resource is limited, and there is a rule for who gives way:
+//! No client can block the others. Every shared resource is limited, and there is a rule for who is evicted
+//! or rejected:
 //!
-//! | resource | who gives way |
+//! | resource | who is evicted or rejected |
 //! | --- | --- |
 //! | connections | the client with the most connections: first one without a request so far, then the one that has been idle for longest; never one with requests in progress |
 //! | concurrent requests | a client that already has as many as are left free gets an error |
@@ -144,7 +145,7 @@ pub struct Port {
     pub window_bytes: u32,
     /// Stops the port: no new connections are accepted.
     pub stop: CancellationToken,
-    /// How long requests in progress may take after that.
+    /// How long requests in progress may take after the port is stopped.
     pub drain_timeout: Duration,
 }
 

@@ -1,10 +1,11 @@
 //! Sends responses together that are ready at the same time.
 //!
-//! Nodes process requests in batches, so many requests of a connection complete at once. But tokio runs the most recently
-//! woken task next: the first response wakes the connection, which would send it alone, and so on. A system call for
-//! each response costs more than reading a key. So a connection with other requests in progress first lets all ready tasks
-//! run, and then sends what they have added. It is not polled while they run, although their responses wake it: hyper and
-//! h2 would look for new frames, timeouts and pings after each of them.
+//! Nodes process requests in batches, so many requests of a connection complete at once. But tokio runs the
+//! most recently woken task next: the first response wakes the connection, which would send it alone, and so
+//! on. A system call for each response costs more than reading a key. So a connection with other requests in
+//! progress first lets all ready tasks run, and then sends what they have added. It is not polled while they
+//! run, although their responses wake it: hyper and h2 would check for new frames, timeouts and pings after
+//! each of them.
 //!
 //! h2 also flushes after every large frame, only to make room for the next one. Such a flush sends nothing. The one that
 //! h2 ends with does, and if there is none, [`Turn::poll_between`] causes it.
@@ -36,7 +37,8 @@ const KEPT_BYTES: usize = 4 << 10;
 
 /// The stream of a connection, which keeps written data until it is flushed.
 ///
-/// It does not support vectored writes. If it did, h2 would flush it after each frame of 256 bytes or more, instead of 1 KiB.
+/// The outbox does not support vectored writes. If it did, h2 would flush it after each frame of 256 bytes or
+/// more, instead of 1 KiB.
 pub(crate) struct Outbox<T> {
     stream: T,
     connection: Arc<Connection>,

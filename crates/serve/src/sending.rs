@@ -10,12 +10,12 @@ use kv_process::panics::contained;
 use crate::fair_pool::{Place, Seat};
 
 tokio::task_local! {
-    /// The place in a room of the response that this task is sending.
+    /// The fair pool reservation of the response that this task is sending.
     static STANDS_AT: RefCell<Option<Arc<Seat>>>;
 }
 
-/// Aborts a response if this place is lost. Call it from the body of the response when it is polled. HTTP/2
-/// clients receive a reset of the stream (CANCEL); for others the connection is closed.
+/// Aborts a response if this reservation is evicted. Call it from the body of the response when it is polled.
+/// HTTP/2 clients receive a reset of the stream (CANCEL); for others the connection is closed.
 pub fn ends_with(place: &Place) {
     // Outside a server there is nothing to abort.
     let _ = STANDS_AT.try_with(|stands_at| *stands_at.borrow_mut() = Some(place.seat.clone()));

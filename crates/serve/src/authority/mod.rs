@@ -29,7 +29,7 @@ pub(crate) struct AnyAuthority<T> {
     frames: Frames,
     /// What has been read but not passed on: at most one frame and one read.
     held: Vec<u8>,
-    /// How much of it can be passed on.
+    /// How many bytes of `held` can be passed on.
     ready: usize,
 }
 
