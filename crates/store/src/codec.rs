@@ -10,9 +10,9 @@ use kv_core::Revision;
 /// The version byte of an envelope. Readers reject any other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Layout {
-    /// All values, except …
+    /// All values except the blocks of format 4.
     Plain = 2,
-    /// … the blocks of format 4, see `block`.
+    /// The blocks of format 4, see `block`.
     Frames = 3,
 }
 

@@ -17,7 +17,7 @@ use crate::{
     error::StoreFault,
 };
 
-/// What is known only in memory.
+/// The in-memory state of erasure.
 #[derive(Debug, Default)]
 pub(crate) struct Erasure {
     pub(crate) pass: Option<Pass>,
@@ -73,12 +73,12 @@ impl Pass {
     }
 }
 
-/// What survives a restart.
+/// The persistent state of erasure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Ledger {
     /// The last compaction of whose garbage nothing is left.
     pub(crate) erased: i64,
-    /// When a later one was first noticed, in seconds since 1970.
+    /// When a later compaction was first noticed, in seconds since 1970.
     pub(crate) owed_since_s: Option<u64>,
     /// The retirement of an unfinished pass. The next pass continues it, so that failed attempts do not accumulate dictionaries.
     pub(crate) retirement: Option<Retirement>,

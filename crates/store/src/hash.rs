@@ -22,7 +22,7 @@ use crate::{
 const TRIES: u32 = 10;
 /// Blocks that are compared with the state under one lock.
 const BLOCKS_PER_LOCK: usize = 64;
-/// Fewer blocks if they are larger than this together: all of them are in memory.
+/// Limits the total size of the blocks compared under one lock, because all of them are in memory.
 const BYTES_PER_LOCK: usize = 256 << 10;
 
 /// The hash of the history from the compacted revision to a revision.

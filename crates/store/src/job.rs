@@ -14,7 +14,7 @@ pub(crate) struct Edit<'a> {
     pub(crate) engine: &'a dyn Engine,
     /// Empty before and after a job.
     pub(crate) builder: &'a mut Builder,
-    /// Is written with the batch.
+    /// The meta record, which is written with the batch.
     pub(crate) meta: &'a mut Meta,
     pub(crate) batch: &'a mut Batch,
 }

@@ -90,9 +90,9 @@ pub(crate) struct Live {
 
 /// Expected size of a value, from which the cache derives the size of its tables.
 const TYPICAL_VALUE_BYTES: u64 = 512;
-/// A read is cached unless it takes more than this part of the cache …
+/// A read bypasses the cache if it would take more than 1/N of it.
 const READ_CACHE_SHARE: u64 = 4;
-/// … or this part, if it is one page of several.
+/// A page of a paginated read bypasses the cache if it would take more than 1/N of it.
 const PAGE_CACHE_SHARE: u64 = 512;
 
 impl Live {

@@ -221,7 +221,7 @@ struct Source<'a> {
     reading: Reading,
 }
 
-/// A state in the making, and the tally of its records.
+/// A state that is being restored, and the tally of its records.
 #[derive(Default)]
 struct Restoring {
     restorer: Restorer,

@@ -184,7 +184,7 @@ mod tests {
     }
 
     proptest! {
-        /// Even if values are appended faster than they are verified.
+        /// The pass ends even if values are appended faster than they are verified.
         #[test]
         fn a_pass_ends_and_finds_any_damaged_value(
             keys in prop::collection::btree_set((prop::sample::select(vec![0, 1, 16, 17, 255_u8]), 0..9_u8), 1..20),

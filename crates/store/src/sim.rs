@@ -1,8 +1,8 @@
 //! A simulated store directory, in memory, that can lose power.
 //!
-//! It distinguishes what is visible from what is durable. [`SimDir::crash`] discards unsynced data: of the
-//! batches since the last sync, only the first few remain, as chosen by the caller. Changes of `CURRENT` are
-//! durable at once, as on a disk. The same calls always result in the same directory.
+//! The simulation distinguishes what is visible from what is durable. [`SimDir::crash`] discards unsynced
+//! data: of the batches since the last sync, only the first few remain, as chosen by the caller. Changes of
+//! `CURRENT` are durable at once, as on a disk. The same calls always result in the same directory.
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 

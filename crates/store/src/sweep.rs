@@ -15,9 +15,9 @@ use crate::saved_index::Saving;
 const KEYS_PER_SLICE: usize = 512;
 /// Records that a round collects (16 MB).
 const RECORDS_PER_ROUND: usize = 1 << 20;
-/// Records removed per slice …
+/// Maximum number of records removed per slice.
 const RECORDS_PER_SLICE: usize = 512;
-/// … and the blocks that they are probably in. Each costs a read and a write.
+/// Maximum estimated number of blocks touched per slice. Each costs a read and a write.
 const BLOCKS_PER_SLICE: usize = 128;
 /// How many revisions a block is assumed to span.
 const BLOCK_REVISIONS: i64 = 16;

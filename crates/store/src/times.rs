@@ -77,7 +77,7 @@ pub struct Times {
 /// A time that may mean any of several revisions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AmbiguousTime {
-    /// The reason.
+    /// The clock step that causes the ambiguity.
     pub step: ClockStep,
     /// The revisions.
     pub revisions: RangeInclusive<i64>,

@@ -127,7 +127,8 @@ fn is_lock_held(error: &str) -> bool {
     error.starts_with("could not acquire lock") && error.contains("WouldBlock")
 }
 
-/// Notes an error of the disk for the node's status. Callers often get over it with another copy, or at a later attempt.
+/// Notes an error of the disk for the node's status. Callers often recover with another copy, or at a later
+/// attempt.
 pub(crate) fn noted<T>(dir: &Path, result: Result<T, EngineError>) -> Result<T, EngineError> {
     if let Err(error @ EngineError::Io(_)) = &result {
         incidents::note(dir, error.to_string());

@@ -14,7 +14,7 @@ use crate::{
 /// Size of the batches in which a store of format 2 is copied.
 const COPY_BYTES: u64 = 1 << 20;
 
-/// How a start gets its generation.
+/// How the live generation is found at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Way {
     /// Open the generation that `CURRENT` names, or create the first one.

@@ -17,7 +17,7 @@ pub(super) enum Needs {
 #[derive(Default)]
 pub(super) struct Dependence<'a> {
     pub(super) needs: Needs,
-    /// Of all branches.
+    /// The puts of all branches.
     pub(super) puts: Vec<&'a Put>,
     pub(super) deletions: Vec<KeyRange<'a>>,
 }

@@ -24,7 +24,7 @@ pub(super) fn unusable(error: impl ToString) -> SalvageError {
     SalvageError::Unusable(error.to_string())
 }
 
-/// `None` for damage.
+/// Turns an error that is caused by damage into `None`.
 pub(super) fn tolerate<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(SalvageError::Unusable(_)) => Ok(None),

@@ -46,9 +46,9 @@ impl Candidate {
 /// What has been found so far.
 #[derive(Default)]
 pub struct Remains {
-    /// All differ from each other.
+    /// The distinct states that were found.
     pub candidates: Vec<Candidate>,
-    /// Why there are no others.
+    /// Why other index copies yielded no candidate.
     pub failures: Vec<String>,
     tried: Vec<(PathBuf, IndexCopy)>,
 }

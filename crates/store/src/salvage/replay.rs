@@ -205,7 +205,7 @@ impl Salvage {
                 .previous(key, *at)
                 .is_some_and(|put| put < self.findings.outdated_before)
             {
-                // A lost write may have taken it off the lease.
+                // A lost write may have taken the key off the lease.
                 self.doubts.insert(key.clone());
             }
         }

@@ -92,7 +92,7 @@ enum Step {
     Sweep(usize),
     Save(usize),
     Sync,
-    /// A power cut that keeps so many batches.
+    /// A power cut that keeps this many batches.
     Crash(usize),
 }
 

@@ -1,4 +1,4 @@
-//! The authors of revisions survive everything that the revisions do, and go with them.
+//! Tests that the author of a revision is kept as long as the revision, and is removed with it.
 
 use std::ops::RangeInclusive;
 
@@ -138,7 +138,7 @@ fn a_time_stands_for_the_revision_that_was_current_then() {
     }
     assert_eq!(around(700, 0), (Some(600), None));
 
-    // As under the previous release.
+    // Write without authors, as the previous release does.
     (601..=900).for_each(|_| apply(&store, put()));
     assert_eq!(
         (around(599, 0), around(700, 0)),

@@ -74,7 +74,7 @@ fn run_and_kill(dir: &Path, lines: u64) -> u64 {
         last = said.next().expect("the child runs until it is killed");
     }
     child.kill().expect("kills");
-    // Includes what it printed before the signal arrived.
+    // Includes what the child printed before the signal arrived.
     last = said.last().unwrap_or(last);
     child.wait().expect("is gone");
     last

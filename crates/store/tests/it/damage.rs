@@ -140,7 +140,7 @@ fn scrub(store: &Store) -> Result<(), StoreFault> {
     Ok(())
 }
 
-/// Otherwise a node would restart again and again.
+/// If the damage survived a reopen undetected, a node would restart in a loop.
 #[test]
 fn what_a_scrub_finds_is_rejected_or_gone_after_the_next_open() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -9,7 +9,8 @@ use crate::common::{all, apply_log, sweep, transfer, transfer_in};
 
 const ENTRIES: u64 = 1_000;
 
-/// Without a thread, whose timing would decide where batches end, and with that what a dictionary is learned from.
+/// Options without a background thread, whose timing would decide where batches end, and with that what a
+/// dictionary is learned from.
 fn options() -> Options {
     Options {
         drive: Drive::Caller,
@@ -83,7 +84,7 @@ fn write_objects(store: &Store, kind: u8, count: u64) {
     };
     let first = store.applied().map_or(1, |point| point.index + 1);
     for index in first..first + count {
-        // Two of the small ones share a frame.
+        // Two of the small objects share a frame.
         let shared = noise(&[kind], if index % 5 < 2 { 1_500 } else { 3_000 });
         let put = Put {
             key: format!("object-{index}").into(),
@@ -99,7 +100,8 @@ fn write_objects(store: &Store, kind: u8, count: u64) {
     }
 }
 
-/// These take 1.2 MB without a dictionary, and 50 kB with one. They are too few for the store to learn one from them.
+/// This many objects take 1.2 MB without a dictionary, and 50 kB with one. They are too few for the store to
+/// learn one from them.
 const PROBES: u64 = 500;
 
 /// The size includes sled's file, which grows by up to 300 kB whenever sled decides.

@@ -19,7 +19,7 @@ use proptest::prelude::*;
 
 type Records = Vec<(Revision, Record)>;
 
-/// Cannot be compressed, and fills a block.
+/// An incompressible value that fills a block.
 fn value(number: u8) -> Bytes {
     let mut value = vec![0; 9000];
     blake3::Hasher::new()
@@ -117,7 +117,7 @@ impl Life {
         (losses, records.expect("reads again"))
     }
 
-    /// Returns the value file.
+    /// Creates the store in `dir`, and returns the path of its value file.
     fn store_in(&self, dir: &Path) -> PathBuf {
         let store = Store::open(dir, options()).expect("opens");
         if !apply(&store, &self.saved).is_empty() {

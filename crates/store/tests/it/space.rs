@@ -22,9 +22,10 @@ const KEYS: u64 = 300;
 const WRITES_PER_ROUND: u64 = 250;
 /// Values have 1 B to 1.5 MB. All orders of magnitude are equally likely.
 const VALUE_BYTES_MAX: f64 = 1.5e6;
-/// A store may take this much more than twice its live bytes …
+/// How much disk space a store may use beyond twice its live bytes.
 const SLACK_BYTES: u64 = 64 << 20;
-/// … at the latest this long after a compaction. Only the soak test asserts that, because a busy machine takes longer.
+/// How soon after a compaction the disk usage must be within its limit. Only the soak test asserts this,
+/// because a busy machine takes longer.
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(20);
 /// Only ends a test that hangs.
 const DEADLINE: Duration = Duration::from_secs(120);

@@ -91,7 +91,7 @@ impl ValueLog {
         next.sync()?;
         // After a crash, the new manifest could not bring an older index up to date.
         self.sync_index()?;
-        // After an error, the next start may open either of them, so neither may change any more.
+        // After an error, the next start may open either manifest, so neither may change any more.
         let switched = Manifest::switch(&*self.directory).map_err(failed_sync);
         self.guard.stop_writes_on_error(switched)?;
         writer.manifest = Some(next);

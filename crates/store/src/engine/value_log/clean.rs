@@ -33,7 +33,7 @@ fn tolerated_bytes(live_bytes: u64, options: &ValueLogOptions) -> u64 {
 /// bytes is copied at a time, because the copies need space on the disk.
 fn choose(mut fills: Vec<Fill>, effort: Effort, has_room: bool, options: &ValueLogOptions) -> BTreeSet<u32> {
     if fills.iter().any(|fill| fill.live_bytes == 0) {
-        // Deleting these costs nothing.
+        // Files without live values can be deleted without copying.
         fills.retain(|fill| fill.live_bytes == 0);
         return fills.iter().map(|fill| fill.number).collect();
     }

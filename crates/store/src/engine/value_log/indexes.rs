@@ -186,7 +186,8 @@ impl Indexes for SledIndexes {
         let Some((live, original)) = self.live()?.or_else(|| present.first().cloned()) else {
             return Ok(None);
         };
-        // One is what a rebuild leaves. Further ones are from starts that were killed, and must not fill the disk.
+        // A rebuild leaves one extra index. Further ones are from starts that were killed, and must not fill
+        // the disk.
         for (_, dir) in present.iter().filter(|(number, _)| *number > live).skip(1) {
             remove(dir)?;
         }

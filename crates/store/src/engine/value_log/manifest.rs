@@ -21,7 +21,7 @@ use crate::{
 };
 
 const NAME: &str = "MANIFEST";
-/// The name of one that is being written.
+/// The file name of a manifest that is being written.
 const NEXT: &str = "MANIFEST.new";
 const HEADER_BYTES: usize = 8;
 /// How much is read at a time, unless a record is larger.

@@ -73,9 +73,9 @@ use super::{Batch, Engine, EngineError, KeyRange, Scan, Size, SledOptions, guard
 /// Maximum size on disk of an index with hardly any entries.
 const INDEX_LEAST_BYTES: u64 = 256 << 10;
 
-/// Pause between two slices of background work …
+/// Pause between two slices of background work.
 const SLICE_PAUSE: Duration = Duration::from_millis(10);
-/// … which is skipped while garbage exceeds the live bytes by more than this.
+/// Background work does not pause while garbage exceeds the live bytes by more than this.
 const GARBAGE_BYTES_MAX: u64 = 48 << 20;
 
 /// The state after the last batch.
@@ -159,8 +159,8 @@ impl Engine for ValueLog {
     fn sync(&self) -> Result<(), EngineError> {
         self.with_fallback(|| {
             self.commit(&mut *self.lock_writer()?)?;
-            // Unlocked, so that others can write. The committed writes are in this index, or in a newer one that
-            // was synced.
+            // Sync without the writer lock, so that others can write. The committed writes are in this index,
+            // or in a newer one that was synced.
             self.sync_index()
         })
     }
@@ -253,7 +253,8 @@ impl ValueLog {
         if writer.commit_due_in().is_some_and(|due| due.is_zero()) {
             self.commit(writer)?;
         }
-        // Under load, cleaning may never end, so the others do not wait for it. It may free the space that they need.
+        // Under load, cleaning may never end, so rebuilds and checkpoints do not wait for it. It may free the
+        // space that they need.
         let has_cleaned = self.clean(writer)?;
         match self
             .rebuild(writer)

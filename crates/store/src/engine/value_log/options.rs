@@ -32,9 +32,11 @@ pub(super) struct ValueLogOptions {
     pub(super) garbage_bytes: u64,
     /// Size up to which the index is not rebuilt during normal upkeep.
     pub(super) index_bytes: u64,
-    /// Pending writes are committed once they reach this many bytes, which a sync of the log may have to wait for …
+    /// Pending writes are committed once they reach this many bytes, which a sync of the log may have to wait
+    /// for.
     pub(super) pending_bytes: u64,
-    /// … or this many entries. Reads of the index wait while it applies them, and it keeps every page that they replace.
+    /// Pending writes are also committed once they reach this many entries. Reads of the index wait while it
+    /// applies them, and it keeps every page that they replace.
     pub(super) pending_entries: usize,
     /// Index entries that a slice of background work examines. Writes wait meanwhile.
     pub(super) slice_entries: usize,

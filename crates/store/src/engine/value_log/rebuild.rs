@@ -27,14 +27,14 @@ impl ValueLog {
                 index.sync()?;
                 // Before the switch: nothing may fail between it and the use of the new index.
                 let disk_bytes = index.size()?.disk_bytes;
-                // After an error, the next start may open either of them, so neither may change any more.
+                // After an error, the next start may open either index, so neither may change any more.
                 let switched = self.indexes.switch().map_err(failed_sync);
                 self.guard.stop_writes_on_error(switched)?;
                 writer.index_began_with_bytes = disk_bytes;
                 writer.sled_bytes = disk_bytes;
                 writer.wants_rebuild = false;
                 self.note_index_size(writer);
-                // Closing the old one deletes its files, for which readers should not wait.
+                // Closing the old index deletes its files, for which readers should not wait.
                 let old = std::mem::replace(&mut *self.index.write(), index);
                 drop(old);
                 self.indexes.remove_unused()?;

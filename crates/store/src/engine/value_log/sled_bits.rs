@@ -41,7 +41,7 @@ fn correct_segment(segment: &mut [u8]) {
     }
 }
 
-/// Returns its end, unless it stays invalid.
+/// Corrects the first message. Returns its end offset, or `None` if it stays invalid.
 fn correct_message(bytes: &mut [u8]) -> Option<usize> {
     let valid_end = |bytes: &[u8]| {
         Message::parse(bytes)
