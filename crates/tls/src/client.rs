@@ -24,7 +24,7 @@ pub struct ClientFiles {
     pub allowed: Allowed,
     /// The client's certificate and its chain, for servers that require one.
     pub cert: Option<PathBuf>,
-    /// Its key.
+    /// The private key of the certificate.
     pub key: Option<PathBuf>,
     /// Accept any server certificate, for any host. Anyone between client and server can then read and change
     /// everything.

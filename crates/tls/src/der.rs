@@ -16,9 +16,9 @@ pub(crate) const SEQUENCE: u8 = 0x30;
 /// An encoded value.
 #[derive(Clone, Copy)]
 pub(crate) struct Element<'a> {
-    /// Its first byte.
+    /// The first byte of the element.
     pub(crate) tag: u8,
-    /// All of it.
+    /// The whole encoding: tag, length and contents.
     pub(crate) whole: &'a [u8],
     /// What follows its tag and length.
     pub(crate) contents: &'a [u8],

@@ -22,7 +22,7 @@ pub enum TlsError {
         flag: &'static str,
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// A file does not contain what it should.
@@ -63,7 +63,7 @@ pub enum TlsError {
     Refused {
         /// The flag.
         flag: &'static str,
-        /// Why.
+        /// The error from rustls.
         source: Error,
     },
 }

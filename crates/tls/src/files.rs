@@ -16,7 +16,7 @@ use crate::{PeerCertificate, TlsError, pem, stand_in::StandIn};
 pub struct Flags {
     /// Certificate.
     pub cert: &'static str,
-    /// Its key.
+    /// The flag for the private key.
     pub key: &'static str,
     /// The CAs that are trusted.
     pub ca: &'static str,
@@ -60,7 +60,7 @@ pub(crate) fn pair(
     let own = private.public_key();
     let is_own = |certificate| public(certificate).is_ok_and(|public| Some(&public) == own.as_ref());
     match chain.iter().position(is_own) {
-        // What precedes it are its issuers, from the root down.
+        // The certificates before the key's own are its issuers, from the root down.
         Some(at) => chain[..=at].reverse(),
         None => {
             return Err(

@@ -35,7 +35,7 @@ const PLAIN_ANSWER: &[u8] =
 pub struct ServerFiles {
     /// The certificate and its chain.
     pub cert: PathBuf,
-    /// Its key.
+    /// The private key of the certificate.
     pub key: PathBuf,
     /// The trusted CAs or certificates of clients. If this is set, clients must present a certificate, as in
     /// etcd.

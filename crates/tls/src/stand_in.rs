@@ -40,7 +40,7 @@ const EXTENSIONS: u8 = 0xa3;
 /// The place of a certificate in a chain.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
-    /// Its owner is the other side of the connection.
+    /// The certificate of the other side of the connection.
     Leaf,
     /// The certificate is the issuer of another one.
     Issuer,
@@ -74,7 +74,7 @@ impl<'a> StandIn<'a> {
         StandIn::new(certificate, Role::Issuer)
     }
 
-    /// Its signed part, and that of the certificate.
+    /// The signed parts of the stand-in and of the original certificate.
     pub(crate) fn change(&self) -> Option<&Change<'a>> {
         self.change.as_ref()
     }

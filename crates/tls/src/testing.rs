@@ -25,7 +25,7 @@ pub struct Authority {
 pub struct Pair {
     /// The certificate.
     pub cert: PathBuf,
-    /// Its key.
+    /// The private key of the certificate.
     pub key: PathBuf,
 }
 

@@ -83,13 +83,13 @@ impl Allowed {
 /// The certificates of a trusted file.
 #[derive(Debug)]
 pub(crate) struct Trusted {
-    /// All of them.
+    /// All certificates in the file.
     certificates: Vec<CertificateDer<'static>>,
-    /// Their subjects, which tell a client which of its certificates to present.
+    /// The subjects of the certificates, which tell a client which of its certificates to present.
     subjects: Vec<DistinguishedName>,
     /// The trusted certificates that may issue others.
     issuers: RootCertStore,
-    /// The certificates that they have revoked.
+    /// The revocation lists.
     revoked: Vec<CertRevocationList<'static>>,
 }
 

@@ -17,7 +17,7 @@ pub struct Validity {
 /// The files of one side of connections, as they were last loaded.
 #[derive(Debug, Clone, Default)]
 pub struct InUse {
-    /// Its own certificate, and the CAs that it trusts.
+    /// The validity periods of this side's own certificate and of the CAs that it trusts.
     pub validities: Vec<Validity>,
     /// Why the files that are on the disk now cannot be used.
     pub failure: Option<String>,

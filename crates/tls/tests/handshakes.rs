@@ -363,7 +363,7 @@ async fn a_trusted_certificate_is_of_no_use_without_its_key() {
     }
 }
 
-/// A client that speaks anything else is rejected.
+/// A client that offers only other TLS versions or cipher suites is rejected.
 #[tokio::test]
 async fn only_chosen_versions_and_cipher_suites_are_accepted() {
     let World {
@@ -524,7 +524,7 @@ async fn plain_http_and_tls_do_not_mix() {
     answered.await.unwrap();
 }
 
-/// A new list is noticed while the server runs. Clients check servers in the same way.
+/// A new revocation list is noticed while the server runs. Clients check servers in the same way.
 #[tokio::test]
 async fn revoked_certificates_are_rejected() {
     let World {

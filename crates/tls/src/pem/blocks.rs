@@ -78,7 +78,7 @@ pub(super) struct Block {
     pub(super) kind: Kind,
     /// The line at which it begins.
     pub(super) line: usize,
-    /// Its DER, or how it is damaged.
+    /// The block's DER, or a description of its damage.
     pub(super) der: Result<Vec<u8>, &'static str>,
 }
 
@@ -103,7 +103,7 @@ impl Blocks {
             der: Ok(der.to_vec()),
         };
         let all = match bytes {
-            // Some programs write it without lengths, which DER does not allow.
+            // Some programs write PKCS #12 without lengths, which DER does not allow.
             [SEQUENCE, 0x80, INTEGER, 1, 3, ..] => vec![block(Kind::Pkcs12, bytes)],
             [SEQUENCE, ..] => der::elements(bytes)?
                 .iter()

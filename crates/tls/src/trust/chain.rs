@@ -16,7 +16,7 @@ use crate::stand_in::{OfOriginals, StandIn};
 /// What the other side of a connection presents.
 #[derive(Clone, Copy)]
 pub(super) struct Chain<'a> {
-    /// Its own certificate.
+    /// The peer's own certificate.
     pub(super) leaf: &'a CertificateDer<'a>,
     /// The certificates of intermediate CAs, in any order.
     pub(super) intermediates: &'a [CertificateDer<'a>],
