@@ -16,7 +16,7 @@ const HEADER_BYTES: usize = 55;
 pub struct Context {
     pub(crate) trace: u128,
     pub(crate) span: u64,
-    /// Only those that we know: the others must not be passed on.
+    /// The known trace flags. Unknown ones must not be propagated.
     pub(crate) flags: u8,
 }
 

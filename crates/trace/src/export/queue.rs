@@ -128,7 +128,7 @@ impl SpanProcessor for Queue {
     }
 }
 
-/// The end of the queue.
+/// The consumer of the queue, which exports the batches.
 #[derive(Debug)]
 struct Sender {
     exporter: Exporter,
