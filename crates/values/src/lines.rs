@@ -31,7 +31,7 @@ pub(crate) fn of(value: &[u8]) -> Vec<String> {
     }
 }
 
-/// A line that a terminal only shows.
+/// Escapes a line so that a terminal displays it without interpreting it.
 pub(crate) fn shown(line: &str) -> String {
     line.split('\t').map(plain).collect::<Vec<_>>().join("\t")
 }
