@@ -41,7 +41,7 @@ fn measure(duration: Duration) -> io::Result<()> {
     let (mut link, far) = connection()?;
     let mut leader = start("leader", far.try_clone()?, far)?;
     let mut write = || link.write_all(&EMPTY).and_then(|()| link.read_exact(&mut [0]));
-    // It waits until the logs exist.
+    // The first write is not timed, because it waits until the logs exist.
     write()?;
     let began = Instant::now();
     let mut writes = 0_u32;
@@ -113,7 +113,8 @@ struct Log {
 }
 
 impl Log {
-    /// Its blocks are written in advance, as in a node's log, so that a sync needs no journal.
+    /// Creates a log whose blocks are written in advance, as in a node's log, so that a sync needs no
+    /// journal.
     fn create() -> io::Result<Log> {
         let name = format!("floor-{}", process::id());
         let mut file = File::create_new(&name)?;

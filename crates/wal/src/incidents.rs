@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
-/// Older ones are dropped. A program without a node never takes any.
+/// Maximum number of incidents kept. Older ones are dropped. A program without a node never takes any.
 const KEPT_MAX: usize = 64;
 
 static INCIDENTS: Mutex<VecDeque<(PathBuf, String)>> = Mutex::new(VecDeque::new());

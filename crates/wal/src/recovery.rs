@@ -17,9 +17,10 @@
 //! They are removed like a torn write, and reported as [`Torn`] unless they have become zeros. Deletion of a segment is noticed, that of the newest with the help of
 //! `newest`. Damaged entries are never served: every record is verified again when it is read.
 //!
-//! The same rules hold for a recycled segment, whose old records fail their checksums. Parts of a torn write may
-//! lie anywhere among them, so all of them are overwritten with zeros too. That is reported as [`Torn`] only if
-//! the zeros that the writer puts after its records are missing, or a whole record of this segment follows.
+//! These recovery rules also hold for a recycled segment, whose old records fail their checksums. Parts of a
+//! torn write may lie anywhere among them, so all of them are overwritten with zeros too. That is reported as
+//! [`Torn`] only if the zeros that the writer puts after its records are missing, or a whole record of this
+//! segment follows.
 //!
 //! After a crash of the process alone, the page cache may contain data that is not on disk yet. After a failed
 //! sync, it may even treat pages as clean that never reached the disk. So the last batch is written and synced

@@ -1,9 +1,9 @@
 //! A disk in memory that can lose power, fail, fill up, and flip bits.
 //!
-//! It separates visible data from durable data. [`SimDisk::crash`] discards unsynced changes, all or some of
-//! them: each write is kept, lost, cut short, or torn into sectors of 512 bytes. Files that were created,
-//! renamed or removed without a sync of the directory may have their old or new names. The same calls with the
-//! same [`Crash`] always produce the same disk.
+//! The simulation separates visible data from durable data. [`SimDisk::crash`] discards unsynced changes, all
+//! or some of them: each write is kept, lost, cut short, or torn into sectors of 512 bytes. Files that were
+//! created, renamed or removed without a sync of the directory may have their old or new names. The same
+//! calls with the same [`Crash`] always produce the same disk.
 //!
 //! A failed sync behaves as on Linux: the data stays visible and the next sync succeeds, but the data never
 //! reaches the disk.

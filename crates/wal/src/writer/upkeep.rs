@@ -17,7 +17,7 @@ use crate::watermark::{Keeper, Watermark};
 const CLEAR_BYTES: u32 = 256 << 10;
 
 impl Writer {
-    /// Does all of this after a batch. The mark is skipped if requests are waiting.
+    /// Runs the upkeep after a batch. The mark is skipped if requests are waiting.
     pub(super) fn tidy(&mut self, shared: &Mutex<State>) -> std::io::Result<()> {
         self.remove_purged(shared)?;
         self.allocate_ahead(shared)?;

@@ -264,7 +264,7 @@ fn all_that_waits_shares_one_sync() {
     assert_eq!(wal.drive(), Driven::Idle);
 }
 
-/// It is written after the batch is acknowledged, so there is no event to wait for.
+/// The mark is written after the batch is acknowledged, so there is no event to wait for.
 #[test]
 fn the_last_batch_gets_its_durability_mark_when_the_log_is_idle() {
     let disk = SimDisk::new();
@@ -380,7 +380,7 @@ fn purged_segments_are_deleted_and_the_vote_outlives_them() {
     );
 }
 
-/// The thread deletes them one after another, with pauses, even without new writes.
+/// A background thread deletes purged segments one after another, with pauses, even without new writes.
 #[test]
 fn purged_segments_are_deleted_automatically() {
     let disk = SimDisk::new();

@@ -1,4 +1,4 @@
-//! A damaged log is mended without losing anything that is needed, or it is left alone.
+//! A damaged log is repaired without losing anything that is needed, or it is left alone.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -55,7 +55,7 @@ fn plain_log(count: u64, bytes: usize) -> SimDisk {
     disk
 }
 
-/// Mends a log, and checks that it is `model` with at most a purge up to `applied`.
+/// Repairs a log, and checks that it is `model` with at most a purge up to `applied`.
 fn repair_log(disk: &SimDisk, model: &Model, applied: Option<Position>) -> Result<(), Loss> {
     let log = read(disk);
     let mut expected = model.clone();

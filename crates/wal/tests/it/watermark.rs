@@ -1,4 +1,4 @@
-//! A log notices that it has lost its end, and never mistakes a crash for that.
+//! Tests that a log detects the loss of its tail, and never mistakes a crash for such a loss.
 
 use std::io::ErrorKind;
 use std::sync::mpsc;
@@ -26,7 +26,7 @@ fn end(disk: &SimDisk) -> (String, usize) {
     (name, end)
 }
 
-/// What a kill leaves, with zeros from this place on.
+/// A copy of the disk as a killed process leaves it, with the segment zeroed from `offset` on.
 fn cut(disk: &SimDisk, (name, offset): &(String, usize)) -> SimDisk {
     let disk = disk.fork();
     disk.crash(Crash::KeepAll);
