@@ -1,7 +1,7 @@
 //! The library as one program, and as three services behind the balancer: both do the same. The steps of the README lead from one to the
 //! other.
 
-// A test ends at the first thing that is not as it should be, in its helpers too.
+// Tests and their helpers panic on the first unexpected result.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;

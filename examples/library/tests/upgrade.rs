@@ -1,6 +1,6 @@
 //! The library opens what earlier builds have stored, and goes on lending. tests/fixtures/README.md describes the data.
 
-// A test ends at the first thing that is not as it should be, in its helpers too.
+// Tests and their helpers panic on the first unexpected result.
 #![allow(clippy::unwrap_used)]
 
 use std::fs::{self, File};

@@ -85,7 +85,7 @@ where
 /// A service that is about to run. Clones are the same service.
 #[derive(Clone, Debug)]
 pub struct Service {
-    /// Its name in the store.
+    /// The service's name in the store.
     pub name: &'static str,
     /// The host that it runs on.
     pub host: String,
@@ -143,7 +143,8 @@ impl Service {
             while retry("log in", || self.store.token()).await.is_none() {
                 // Otherwise the client remembers that it needs no token.
                 self.store.give_up_token();
-                // The slower the machine, the less of it is spent on asking.
+                // Back off in proportion to the wait so far, so that polling adds little load to a slow
+                // machine.
                 let pause = (started.elapsed() / 5).clamp(RETRY_PAUSE, LOGIN_PAUSE_MAX);
                 tokio::time::sleep(pause).await;
             }

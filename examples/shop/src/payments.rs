@@ -99,7 +99,7 @@ impl Payments {
     async fn work(self: &Arc<Self>, leadership: Arc<Leadership>) {
         let mut tasks = self.tasks.mirror();
         let mut due = tasks.changed().await;
-        // Revisions, because an order has one task after the other.
+        // Tasks are tracked by revision, because one order has several tasks in sequence.
         let mut started = HashSet::new();
         let mut working = JoinSet::new();
         loop {

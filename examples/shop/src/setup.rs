@@ -1,8 +1,9 @@
 //! Prepares the store for the shop: users and their permissions, public paths, a member of staff, and sample goods.
 //!
-//! It can run again at any time. Then it reserves the same paths, and changes nothing else that is already there.
+//! The setup is idempotent: another run reserves the same paths, and changes nothing else that exists.
 //!
-//! Its last step enables authentication. So it needs no login itself, and a service that can log in knows that everything is prepared.
+//! The last step of the setup enables authentication. So it needs no login itself, and a service that can log
+//! in knows that everything is prepared.
 //!
 //! Services wait for that. Nodes check passwords one at a time and with a low priority, so services that started earlier
 //! would all have to log in at once, within what is left of their leases, and in competition with the setup.

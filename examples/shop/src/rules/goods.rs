@@ -1,7 +1,7 @@
 //! The goods: products, and how many pieces of each are in stock.
 //!
-//! They are separate documents because different services write them: prices belong to the catalogue, and every order
-//! changes the stock.
+//! Prices and stock are in separate documents because different services write them: prices belong to the
+//! catalogue, and every order changes the stock.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;

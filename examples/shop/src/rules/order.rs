@@ -44,7 +44,7 @@ pub(crate) struct Order {
 pub(crate) struct Line {
     /// The ID of the product.
     pub(crate) product_id: String,
-    /// Its name.
+    /// The product's name.
     pub(crate) name: String,
     /// The number of pieces.
     pub(crate) quantity: u32,
