@@ -111,12 +111,12 @@ impl Announcement {
         self
     }
 
-    /// Its key in the store.
+    /// The instance's key in the store.
     pub fn key(&self) -> &str {
         &self.key
     }
 
-    /// Its value in the store.
+    /// The instance's value in the store.
     pub fn value(&self) -> Bytes {
         serde_json::to_vec(self).unwrap_or_default().into()
     }

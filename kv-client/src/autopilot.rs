@@ -60,11 +60,11 @@ pub struct Autopilot {
 /// A member as the leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct AutopilotMember {
-    /// Its ID.
+    /// The member's ID.
     pub id: String,
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Its zone.
+    /// The member's zone.
     pub zone: String,
     /// `leader`, `voter` or `learner`.
     pub role: String,
@@ -144,9 +144,9 @@ async fn fetch(channel: Channel) -> Result<Autopilot, Status> {
 pub struct ClusterReport {
     /// The cluster.
     pub cluster: Cluster,
-    /// Its archive and standby.
+    /// The status of the cluster's archive and standby.
     pub copies: Copies,
-    /// Its problems, with all their fields.
+    /// The cluster's problems, with all their fields.
     pub findings: Vec<Finding>,
 }
 

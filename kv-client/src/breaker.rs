@@ -44,7 +44,7 @@ pub struct Breaker {
     trial_until: Option<Instant>,
 }
 
-/// The numbers of a [`Breaker`].
+/// The thresholds and timeouts of a [`Breaker`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BreakerRules {
     /// Failures in a row that open the circuit.

@@ -238,7 +238,7 @@ impl Connection {
         });
         let reason = match first.await {
             Ok(Ok(())) => {
-                // Only now, because concurrent requests use it as soon as it is here.
+                // Publish the sender only now, because concurrent requests use it at once.
                 *self.sender.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender.clone());
                 return Ok(self.channel_of(sender));
             }

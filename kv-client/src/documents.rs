@@ -19,7 +19,7 @@ use crate::{Client, Error, prefix_end};
 pub struct Documents<T> {
     client: Client,
     prefix: String,
-    /// Of the documents that are written; 0 for none.
+    /// The lease attached to written documents; 0 for none.
     lease: i64,
     kind: PhantomData<fn() -> T>,
 }
@@ -27,9 +27,9 @@ pub struct Documents<T> {
 /// A document as it was at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Document<T> {
-    /// Its name: the key without the prefix.
+    /// The document's name: the key without the prefix.
     pub name: String,
-    /// Its content.
+    /// The document's content.
     pub value: T,
     /// The revision of its last change.
     pub revision: i64,
@@ -52,7 +52,7 @@ pub enum DocumentError {
     Json {
         /// The document.
         name: String,
-        /// Why.
+        /// The underlying JSON error.
         source: serde_json::Error,
     },
 }

@@ -36,7 +36,7 @@ impl Client {
         failover::read(self.pool(), self.limits(), call).await
     }
 
-    /// Like [`Client::standby`], after the JSON of the cluster's history.
+    /// Like [`Client::standby`], but also returns the JSON of the cluster's history.
     #[doc(hidden)]
     pub async fn standby_and_history(&self) -> Result<(Option<Vec<u8>>, Standby), Error> {
         let call = async |channel: Channel| {
@@ -50,8 +50,8 @@ impl Client {
         failover::read(self.pool(), self.limits(), call).await
     }
 
-    /// Like [`Client::changes`], after the JSON of the cluster's history. One revision can have any size, so the timeout applies to
-    /// each part of the answer, whose size `progress` gets.
+    /// Like [`Client::changes`], but also returns the JSON of the cluster's history. One revision can have
+    /// any size, so the timeout applies to each part of the answer, whose size `progress` gets.
     #[doc(hidden)]
     pub async fn changes_and_history(
         &self,

@@ -1,8 +1,8 @@
 //! A watch that survives the loss of its server.
 //!
-//! It returns every event of its keys exactly once, in the order of revisions, with all events of a revision together.
-//! When a connection breaks, it continues on another endpoint after the last revision that it has returned. If that
-//! part of the history has been compacted, it reports that and ends.
+//! A watch returns every event of its keys exactly once, in the order of revisions, with all events of a
+//! revision together. When a connection breaks, it continues on another endpoint after the last revision that
+//! it has returned. If that part of the history has been compacted, it reports that and ends.
 //!
 //! Nothing runs in the background. If the application does not read the watch, the server queues its events or waits.
 

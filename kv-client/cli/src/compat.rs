@@ -140,7 +140,7 @@ impl CommandLine {
                 action: Some(Action::Bench(BenchAction::Kube(args))),
             },
             CommandLine::Other(global, OtherCommand(mut cli)) => {
-                // The caller may have changed them.
+                // The caller may have changed the global flags.
                 cli.global.released = global;
                 cli
             }
@@ -151,7 +151,7 @@ impl CommandLine {
 /// The parser of [`Args`] under a program's name, with the full help for every command. As with etcdctl,
 /// empty environment variables are ignored.
 ///
-/// It has no flags that `Args` would drop, or `del --dry-run` would delete.
+/// The command has no flags that `Args` would drop, or `del --dry-run` would delete.
 #[must_use]
 pub fn command(program: &str) -> clap::Command {
     named(Args::command(), program)

@@ -27,7 +27,7 @@ const GROUPS: [(&str, &str); 9] = [
 /// Groups the commands of `program` by subject in `-h` and `--help`. Commands that are added afterwards are not listed.
 #[must_use]
 pub fn with_grouped_help(program: Command) -> Command {
-    // clap adds its own only when it parses.
+    // clap adds its `help` subcommand only when it parses.
     let help = Command::new("help").about("Print this help, or the help for a command");
     let mut left: Vec<_> = program.get_subcommands().chain([&help]).collect();
     left.retain(|command| !command.is_hide_set());

@@ -314,7 +314,7 @@ pub(super) mod tests {
             role: "voter".to_owned(),
             health: "silent".to_owned(),
             silent_for_ms: Some(34_000),
-            // It said this before, so it must not be shown.
+            // This status is from an earlier response, so it must not be shown.
             node: Some(Node {
                 uptime_ms: 3_700_000,
                 ..Node::default()

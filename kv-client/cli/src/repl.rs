@@ -91,7 +91,8 @@ async fn script(commands: &Commands, global: &Global, execute: Execute) -> Outco
         match commands.run(&line, global, execute).await {
             LineResult::Left => break,
             LineResult::Ran(Exit::Ok) => {}
-            // Its requests would otherwise run as commands, whatever its compares say.
+            // The requests of an invalid transaction would otherwise run as commands, whatever its compares
+            // say.
             LineResult::Ran(Exit::Usage) if is_transaction(commands, &line) => {
                 return Err(stopped("the script ends at this invalid transaction".to_owned()));
             }

@@ -68,7 +68,7 @@ impl Session {
 
     async fn top_once(&self) -> Outcome {
         let mut cluster = self.client.cluster().await?;
-        // Only administrators get it.
+        // Only administrators may read the usage statistics.
         let usage = self.client.usage().await.ok();
         // A node knows the load from its second report on. Behind a balancer, the next request may reach another one.
         for _ in 0..LOAD_TRIES {

@@ -213,7 +213,7 @@ mod tests {
             (r#""\a\b\f\n\r\t\v\\\"""#, &["\x07\x08\x0c\n\r\t\x0b\\\""]),
             (r#""\x41\101\u00e9\U0001F980""#, &["AA\u{e9}\u{1f980}"]),
             (r#"-- --a="b""#, &["--", r#"--a="b""#]),
-            // The additions.
+            // Syntax that etcdctl does not accept.
             (r#""\'\ud83e\udd80" 'it'"'"'s'"#, &["'\u{1f980}", "it's"]),
             (r#"--lease="ff" --exec='a b'"#, &["--lease=ff", "--exec=a b"]),
         ] {

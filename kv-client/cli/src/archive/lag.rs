@@ -17,7 +17,7 @@ use super::{
 };
 use crate::exit::{Exit, Failure};
 
-/// Time between two looks at an archive that may still catch up.
+/// Interval between polls of an archive that may still catch up.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The revision that an archive must have.

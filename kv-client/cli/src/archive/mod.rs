@@ -202,7 +202,7 @@ fn as_table(listed: &[(Vec<Span>, Timeline)], default: Option<u32>) -> String {
     format!("{rows}\n{notes}")
 }
 
-/// Where the history of a timeline has left another one, with a comma behind it.
+/// Describes where a timeline's history forked from another, with a trailing comma.
 fn origin(timeline: &Timeline, listed: &[(Vec<Span>, Timeline)]) -> String {
     let fork = timeline.lineage().and_then(|lineage| lineage.ancestors.first());
     let found = fork.and_then(|fork| {

@@ -7,7 +7,7 @@ use kv_archive::{Timeline, internals::upcoming};
 /// Why the newest point of a timeline may not be the last state of its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Shortfall {
-    /// Its newest segments are missing.
+    /// The timeline's newest segments are missing.
     LostEnd { timeline: u32 },
     /// Another timeline has later writes, but cannot be restored.
     NoBackup { timeline: u32, later: u32 },

@@ -14,7 +14,7 @@ use kv_process::{errln, plain::Plain, time};
 use super::shortfall::{Shortfall, end_of};
 use crate::exit::{Exit, Failure};
 
-/// A time can be so far ahead of this machine's clock. A later one probably has the wrong zone.
+/// A requested time may be this far ahead of this machine's clock. A later one probably has the wrong zone.
 const AHEAD_MS_MAX: u64 = 60_000;
 
 // How to read an archive.

@@ -58,9 +58,9 @@ impl Plan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Write {
     Put,
-    /// Only if it does not exist.
+    /// Writes the key only if it does not exist.
     Create,
-    /// After a read, and only if it has not changed since. Otherwise that is repeated with its new revision.
+    /// Reads the key, then writes it if it is unchanged. A conflict is retried with the new revision.
     Update,
 }
 
@@ -380,8 +380,8 @@ pub(super) enum Unanswered {
 }
 
 impl Unanswered {
-    /// The kind of error that it counts as: the server's message. Messages of this library are not used, because they
-    /// contain ports and system errors.
+    /// The label under which the error is counted: the server's message. Messages of this library are not
+    /// used, because they contain ports and system errors.
     pub(super) fn kind(&self) -> &str {
         let failure = match self {
             Unanswered::TimedOut => return "timeout",

@@ -60,7 +60,7 @@ struct Plan {
 struct Contender {
     plan: Arc<Plan>,
     connection: Arc<Connection>,
-    /// Its lease, and when it asked for that.
+    /// The ID of the client's lease, and when the grant was requested.
     lease: Option<(i64, Instant)>,
 }
 
@@ -111,7 +111,7 @@ impl Contender {
             if self.lease.is_some_and(|(_, asked)| asked.elapsed() > TTL / 2) {
                 self.revoke(&mut results).await;
             }
-            // A grant is not interrupted, or nobody would know the lease.
+            // A grant is not interrupted, because a lease with an unknown ID could not be revoked.
             let turn = match within(plan.request_timeout, self.lease()).await {
                 Ok(lease) => tokio::select! {
                     biased;
@@ -124,7 +124,7 @@ impl Contender {
                 Ok(()) => results.writes.record(due.elapsed()),
                 Err(error) => {
                     results.count_errors(error.kind(), 1);
-                    // It may hold the lock, and would keep all others waiting.
+                    // This client may hold the lock, which would block all others.
                     self.revoke(&mut results).await;
                     sleep(PAUSE_AFTER_ERROR).await;
                 }

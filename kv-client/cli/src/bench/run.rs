@@ -113,7 +113,7 @@ impl<'a> Load<'a> {
         }
         let creates = self.write == Write::Create;
         let order = if creates {
-            // The keys of earlier loads exist.
+            // Start at a random number, to avoid the keys that earlier runs created.
             KeyOrder::From(rand::random_range(0..u64::MAX / 2))
         } else {
             KeyOrder::Random
@@ -143,7 +143,8 @@ impl<'a> Load<'a> {
     }
 }
 
-/// Calls `stop` after Ctrl-C, so that the results so far are reported, unless the result has been dropped.
+/// Calls `stop` after Ctrl-C, so that the results so far are reported, unless the returned task set has been
+/// dropped.
 pub(super) fn on_interrupt(stop: impl FnOnce() + Send + 'static) -> Result<JoinSet<()>, Failure> {
     let mut interrupts = Interrupts::listen()?;
     let mut listening = JoinSet::new();

@@ -131,7 +131,7 @@ fn read_all(head: &[u8], rest: impl Read) -> Result<(Contents, String), String> 
 /// Fails if a single key with its value is longer than any request, because the parser keeps all of it.
 struct Limited<R> {
     input: R,
-    /// Since the end of the last object.
+    /// Bytes read since the end of the last object.
     bytes: usize,
     is_in_string: bool,
     is_escaped: bool,

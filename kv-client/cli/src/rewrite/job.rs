@@ -39,7 +39,7 @@ pub(super) enum Later {
 /// The request for one part.
 pub(super) struct Part {
     pub(super) request: Rewrite,
-    /// Where the keys of a file continue that it does not have.
+    /// The key at which the file continues after this part, if any.
     pub(super) end: Option<Bytes>,
 }
 

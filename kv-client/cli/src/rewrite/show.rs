@@ -18,7 +18,7 @@ const LISTED_KEYS_MAX: usize = 100;
 /// The reports of all parts together.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Total {
-    /// Its revision is the last one that was written, or else the first one that was looked at.
+    /// The report's revision is the last one that was written, or else the first one that was read.
     #[serde(flatten)]
     pub(super) report: Report,
     /// Only for a job in parts.

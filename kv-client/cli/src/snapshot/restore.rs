@@ -64,7 +64,7 @@ pub struct Restore {
 const BUMP_MAX: i64 = 1 << 60;
 /// The database in a data directory of etcd.
 const ETCD_DATABASE: &str = "member/snap/db";
-/// Its log.
+/// The write-ahead log in a data directory of etcd.
 const ETCD_LOG: &str = "member/wal";
 
 pub(super) const RESTORE_HELP: &str = "\

@@ -74,7 +74,7 @@ async fn save_at(client: &Client, endpoint: &str, url: &str) -> Result<Checked, 
         ));
     }
     if let Some(file) = object.local_path() {
-        // The library would let everybody read it.
+        // `object_store` would make the file world-readable.
         return save(client, endpoint, file, progress).await;
     }
     let file = scratch_file(&dir).map_err(|error| unwritable(&dir, &error))?;
@@ -90,7 +90,7 @@ struct RemoveOnDrop<'a>(&'a Path);
 
 impl Drop for RemoveOnDrop<'_> {
     fn drop(&mut self) {
-        // A complete backup has another name by now.
+        // A complete backup has been renamed by now, so it is not removed.
         let _ = fs::remove_file(self.0);
     }
 }

@@ -97,7 +97,7 @@ impl Source<'_> {
         opened.map_err(|error| unreadable(path, error.into()))
     }
 
-    /// Keeps etcd from using the file. Fails if it does already.
+    /// Locks the file against etcd. Fails if etcd is already using it.
     pub(super) fn lock(&self) -> Result<(), Failure> {
         match self.file.try_lock_shared() {
             Err(TryLockError::WouldBlock) => Err(Failure::new(
@@ -147,7 +147,7 @@ impl Source<'_> {
     }
 }
 
-/// The way of a backup from its source to a file.
+/// The transfer of a backup from its source to a file.
 #[derive(Clone, Copy)]
 struct Transfer<'a> {
     from: &'a Path,
@@ -166,7 +166,7 @@ impl Transfer<'_> {
         let beginning = Beginning::of(&head).ok_or_else(|| self.no_backup(&head, packer))?;
         let mut tee = Tee::new(head.as_slice().chain(input), self, self.limit(Some(beginning))?);
         let copied = match beginning {
-            // Only its frames tell where it ends.
+            // A legacy backup has no length in its header; only its frames show where it ends.
             Beginning::Legacy => legacy::check(BufReader::with_capacity(PIECE_BYTES, &mut tee)).map(drop),
             _ => tee.drain().map_err(BackupError::Io),
         };
@@ -186,7 +186,7 @@ impl Transfer<'_> {
         }
         let index = match backups_in(&mut archive).map_err(failed)?[..] {
             [index] => index,
-            // What it is instead is found out below.
+            // The only file is not a backup. The code below reports what it is.
             [] if archive.len() == 1 => 0,
             ref found => {
                 return Err(refused(format!(

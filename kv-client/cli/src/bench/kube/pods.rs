@@ -9,10 +9,10 @@ use bytes::Bytes;
 use super::sample::{Part, SECONDS_BYTES, Sample};
 
 const REPLICAS: u64 = 20;
-/// So many workloads create their pods at once, so that consecutive writes are not more alike than others.
+/// This many workloads create their pods at once, so that consecutive writes are not more alike than others.
 const CONCURRENT_WORKLOADS: u64 = 50;
 const NAMESPACES_PER_KIND: u64 = 128;
-/// The most that Kubernetes supports.
+/// The largest number of nodes that Kubernetes supports.
 const NODES: u64 = 5_000;
 /// Workloads are created within 90 days from October 2025.
 const EPOCH_S: u64 = 1_760_000_000;

@@ -114,8 +114,9 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Compacts until the future is dropped, each time to the revision of the time before, and records that as writes. An API
-    /// server's interval is much longer than a list. This one need not be, so it spares the revision of a running list.
+    /// Compacts until the future is dropped, each time to the revision of the previous tick, and records the
+    /// compactions as writes. Unlike an API server's interval, `every` may be shorter than a list, so the
+    /// revision of a running list is kept.
     pub(super) async fn keep_compacting(&self, every: Duration, results: &mut Results) {
         let mut compacted = 0;
         loop {
@@ -135,7 +136,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Compacts, unless that was done before. If `physical` is set, waits until the old versions are removed.
+    /// Compacts, unless the revision is already compacted. If `physical` is set, waits until the old versions
+    /// are removed.
     pub(super) async fn compact(
         &self,
         revision: i64,

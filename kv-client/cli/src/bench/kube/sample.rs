@@ -51,7 +51,7 @@ const OCTETS_BYTES: usize = 11;
 /// The length of the seconds since 1970 as a varint, until the year 3058.
 pub(super) const SECONDS_BYTES: usize = 5;
 
-/// A text that differs between pods.
+/// A string field that differs between pods.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Part {
     Namespace,
@@ -67,14 +67,14 @@ pub(super) enum Part {
     ContainerId,
 }
 
-/// All places of one text.
+/// All occurrences of one string in a sample.
 pub(super) struct Text {
     pub(super) part: Part,
     pub(super) length: usize,
     pub(super) offsets: Vec<usize>,
 }
 
-/// The place of a timestamp's seconds.
+/// The offset of a timestamp's seconds in a sample.
 pub(super) struct Time {
     pub(super) offset: usize,
     /// The seconds since the creation, or `None` for the time of the latest change.

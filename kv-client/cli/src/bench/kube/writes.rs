@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::pods::Pods;
 use crate::bench::load::{PAUSE_AFTER_ERROR, Pace, Results, within};
 
-/// A creation is repeated, so that one election does not end a run of an hour.
+/// A failed creation is retried, so that one election does not end a run of an hour.
 const CREATE_ATTEMPTS: u32 = 10;
 const CREATE_PAUSE: Duration = Duration::from_millis(500);
 
@@ -30,7 +30,7 @@ pub(super) struct Known {
 }
 
 impl Known {
-    /// From the response to a read of the pod, if it exists.
+    /// Parses the response to a read of the pod. Returns `None` if the pod does not exist.
     pub(super) fn of(number: u64, response: &ResponseOp) -> Option<Known> {
         let Some(Response::ResponseRange(range)) = &response.response else {
             return None;
