@@ -63,7 +63,7 @@ impl AccessLog {
     }
 }
 
-// Release 0.1.1 implements it, and programs can depend on that.
+// Release 0.1.1 implements `Drop`, and programs can depend on that.
 impl Drop for AccessLog {
     /// Dropping `lines` writes those that are waiting.
     fn drop(&mut self) {}

@@ -71,11 +71,11 @@ pub(crate) struct LastCheck {
 /// not hide that one instance is frozen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Suspicion {
-    /// At most the status of its checks.
+    /// No evidence against the backend, except possibly the status of its health checks.
     None,
-    /// Its last check timed out.
+    /// The last health check timed out.
     Silent,
-    /// Its requests fail.
+    /// Requests to the backend fail.
     Failing,
 }
 
@@ -85,7 +85,7 @@ const NEVER: u64 = u64::MAX;
 /// One backend.
 #[derive(Debug)]
 pub(crate) struct Backend {
-    /// Its address. The balancer identifies a backend by this and by the member id that it reports.
+    /// The backend's address. The balancer identifies a backend by this and by the member id that it reports.
     pub addr: SocketAddr,
     /// Node or web app.
     pub kind: Kind,
@@ -212,7 +212,7 @@ impl Backend {
         Arc::clone(&self.frozen).notified_owned()
     }
 
-    /// Its name for people: that of the instance, or of the member.
+    /// The display name: that of the instance, or of the member.
     #[must_use]
     pub(crate) fn name(&self) -> Option<String> {
         self.name.lock().clone()
@@ -231,7 +231,7 @@ impl Backend {
         *self.announcement.lock() = key;
     }
 
-    /// Its state, and since when.
+    /// The backend's state, and when it entered that state.
     #[must_use]
     pub(crate) fn state(&self) -> (State, Instant) {
         self.health.lock().state(Instant::now())
@@ -321,7 +321,7 @@ impl Backend {
     pub(crate) fn failed(&self, failure: FailureKind, why: &dyn std::fmt::Display) {
         self.counters.errors.fetch_add(1, Relaxed);
         let changed = self.judge(|health, now| health.failed(failure, now));
-        // Only now: otherwise a response that arrives in between could clear it.
+        // Set the flag last: otherwise a response that arrives in between could clear it.
         self.has_failed.store(true, Relaxed);
         if changed && self.state().0 == State::Ejected {
             self.counters.ejections.fetch_add(1, Relaxed);

@@ -59,8 +59,8 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     }
 }
 
-/// Tells the client how long the backend took to answer (W3C Server Timing). Browsers show it, and the console of the
-/// cluster draws the way of a request with it.
+/// Tells the client how long the backend took to answer (W3C Server Timing). Browsers show it, and the
+/// console of the cluster draws the path of a request with it.
 pub(crate) fn set_timing(headers: &mut HeaderMap, took: Duration) {
     let value = format!("upstream;dur={:.3}", took.as_secs_f64() * 1000.0);
     if let Ok(value) = HeaderValue::try_from(value) {

@@ -21,9 +21,9 @@ const NAME_CHARS_MAX: usize = 128;
 /// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Member {
-    /// Its id.
+    /// The member's id.
     pub id: u64,
-    /// Its name; empty until it has started.
+    /// The member's name; empty until it has started.
     pub name: String,
     /// The client URLs that it advertises.
     pub urls: Vec<Seed>,

@@ -59,7 +59,7 @@ struct Shared<B> {
 pub(crate) enum Progress {
     /// More is expected.
     Coming,
-    /// All of it.
+    /// The whole body has been read.
     Complete,
     /// The client aborted it.
     Aborted,

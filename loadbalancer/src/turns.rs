@@ -30,14 +30,14 @@ const ROTATIONS_MAX: usize = 200;
 #[derive(Debug, Default)]
 pub(crate) struct Turns {
     pages: ByPath,
-    /// Apart from other writes, so that those cannot crowd them out.
+    /// Form submissions, kept apart from other writes, so that those cannot crowd them out.
     forms: ByPath,
     writes: ByPath,
     /// HTML that a script or a frame loads.
     fragments: AtomicUsize,
     reads: AtomicUsize,
     node_writes: AtomicUsize,
-    /// Of leases, which clients renew in the background.
+    /// Lease renewals, which clients send in the background.
     renewals: AtomicUsize,
 }
 

@@ -1,6 +1,7 @@
 //! Keeps responses of web apps and services for a moment, if they allow it with `Cache-Control: s-maxage=SECONDS` (RFC 9111).
 //!
-//! That takes most of the load of a popular page off its service. Nothing is revalidated, and nothing stale is sent.
+//! Caching takes most of the load of a popular page off its service. Nothing is revalidated, and nothing
+//! stale is sent.
 
 mod page;
 mod recording;

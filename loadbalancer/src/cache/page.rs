@@ -35,7 +35,7 @@ pub(crate) struct Asked<'a> {
     pub pool: u64,
     /// The head of the request.
     pub request: &'a Parts,
-    /// Its client.
+    /// The client that sent the request.
     pub visitor: &'a Visitor,
 }
 

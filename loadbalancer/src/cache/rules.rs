@@ -28,7 +28,7 @@ const USUAL_OPTIONS: [&str; 5] = ["keep-alive", "close", "te", "upgrade", "http2
 /// How long a response can be used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Freshness {
-    /// Its age on arrival: there can be other caches behind this one.
+    /// The response's age on arrival: there can be other caches behind this one.
     pub age: Duration,
     /// The age at which it expires.
     pub lifetime: Duration,

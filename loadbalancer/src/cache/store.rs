@@ -18,11 +18,11 @@ use super::page::Page;
 pub(super) const BYTES_MAX: usize = 32 << 20;
 /// Pages per address, which differ in the headers that `Vary` names or in what a trusted proxy has said.
 const VARIANTS_MAX: usize = 4;
-/// Each has an equal part of the memory, and all variants of an address must fit into one.
+/// Each shard has an equal part of the memory, and all variants of an address must fit into one.
 const SHARDS: usize = 4;
 /// Expected size of a page, from which the size of the tables follows.
 const TYPICAL_PAGE_BYTES: usize = 8 << 10;
-/// Addresses share this many numbers of writes. A write to another one then costs at most a miss.
+/// The number of write counters that addresses share. A collision costs at most a cache miss.
 const STRIPES: usize = 4096;
 
 /// The host, in lower case, and the path with the query.

@@ -172,7 +172,7 @@ pub(crate) async fn watch(
 /// The ids that a node reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Identity {
-    /// Its member id.
+    /// The backend's member id.
     pub member: u64,
     /// The id of its cluster; 0 if not reported.
     pub cluster: u64,

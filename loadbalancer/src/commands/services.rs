@@ -37,11 +37,11 @@ pub struct Listing {
 #[derive(Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct Service {
-    /// Its name.
+    /// The service's name.
     pub name: String,
     /// The paths that are reserved for it.
     pub reserved: BTreeSet<String>,
-    /// Its instances, by name.
+    /// The service's instances, by name.
     pub instances: Vec<Instance>,
 }
 
@@ -49,11 +49,11 @@ pub struct Service {
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
 pub struct Instance {
-    /// Its name for people.
+    /// The instance's display name.
     pub name: String,
     /// The key of its announcement.
     pub key: String,
-    /// Its URL.
+    /// The instance's URL.
     pub address: String,
     /// What it speaks.
     pub protocol: &'static str,

@@ -384,7 +384,7 @@ impl Discovery {
                 ignored += 1;
             }
         }
-        // This runs every second.
+        // Warn only on a change, because this runs every second.
         if ignored > 0 && ignored != self.ignored {
             tracing::warn!(
                 ignored,

@@ -37,7 +37,7 @@ pub(crate) struct Proxy {
     log: Option<Arc<AccessLog>>,
     /// Only for web apps and services.
     cache: Option<Cache>,
-    /// Proxies in front of the balancer, which are believed.
+    /// Trusted proxies in front of the balancer.
     proxies: Vec<AddressRange>,
     /// Whether clients that use plain HTTP are redirected to HTTPS.
     is_secure: bool,
@@ -81,7 +81,7 @@ impl Proxy {
         }
     }
 
-    /// Believes what these proxies say about their clients.
+    /// Trusts the forwarding headers of these proxies.
     #[must_use]
     pub(crate) fn behind(self, proxies: Vec<AddressRange>) -> Self {
         Proxy { proxies, ..self }

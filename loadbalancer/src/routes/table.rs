@@ -20,7 +20,7 @@ pub(crate) struct Route {
     pub path: Path,
     /// The service.
     pub service: String,
-    /// Its instances.
+    /// The service's instances.
     pub pool: Arc<Pool>,
 }
 

@@ -32,11 +32,11 @@ pub(crate) struct Instance {
     pub response_timeout: Option<Duration>,
     /// The revision at which it was announced.
     pub since: i64,
-    /// Its name for people: the field `name`, or else `host`.
+    /// The display name: the field `name`, or else `host`.
     pub name: Option<String>,
     /// The path of its health check.
     pub health: Option<HealthPath>,
-    /// What it speaks.
+    /// The protocol that the instance speaks.
     pub protocol: Protocol,
     /// A sentence for each field that has no effect.
     pub ignored: Vec<String>,

@@ -14,13 +14,13 @@ use tokio::time::Instant;
 
 /// A cause that returns within this time of its warning, as with an instance that keeps restarting, gets no new one.
 const QUIET: Duration = Duration::from_secs(60 * 60);
-/// Number of warnings that are remembered for that.
+/// Number of warnings that are remembered to suppress repetitions.
 const WARNED_MAX: usize = 4096;
 /// Longer texts are shortened.
 const TEXT_CHARS_MAX: usize = 300;
 /// Number of causes in a [`Summary`].
 const CAUSES_SHOWN: usize = 100;
-/// Number of subjects that it names for each.
+/// Number of keys or paths that a summary names for each cause.
 const SUBJECTS_SHOWN: usize = 5;
 
 /// What has no effect, the most serious first.
@@ -29,7 +29,7 @@ const SUBJECTS_SHOWN: usize = 5;
 pub(crate) enum Part {
     /// The whole announcement.
     Key,
-    /// Its address, so the instance gets no requests.
+    /// The address was rejected, so the instance gets no requests.
     Address,
     /// One of its paths.
     Path,
@@ -83,7 +83,7 @@ pub(crate) struct Listed {
     pub cause: Cause,
     /// The first keys or paths.
     pub subjects: Vec<String>,
-    /// Number of all of them.
+    /// The total number of affected keys or paths.
     pub count: usize,
 }
 

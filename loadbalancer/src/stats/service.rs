@@ -96,7 +96,7 @@ impl<'a> Instance<'a> {
         })
     }
 
-    /// Its name, or else its address.
+    /// The instance's name, or else its address.
     pub(super) fn label(&self) -> &'a str {
         self.name.unwrap_or(&self.worst.0.address)
     }

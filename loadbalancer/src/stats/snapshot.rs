@@ -33,13 +33,13 @@ pub(crate) struct StatsPool {
 pub struct Snapshot {
     /// The balancer's host name.
     pub host: String,
-    /// Its version.
+    /// The balancer's version.
     pub version: &'static str,
     /// Seconds since it started.
     pub uptime_s: u64,
     /// Whether it is shutting down.
     pub draining: bool,
-    /// Its pools.
+    /// The balancer's pools.
     pub pools: Vec<PoolSnapshot>,
 }
 
@@ -123,13 +123,13 @@ pub struct ClientsSnapshot {
 /// The state of a backend at one point in time.
 #[derive(Debug, serde::Serialize)]
 pub struct BackendSnapshot {
-    /// Its address.
+    /// The backend's address.
     pub address: String,
-    /// Its member id in hexadecimal, as etcd's tools print it.
+    /// The backend's member id in hexadecimal, as etcd's tools print it.
     pub member_id: Option<String>,
-    /// Its cluster's id in hexadecimal.
+    /// The id of the backend's cluster in hexadecimal.
     pub cluster_id: Option<String>,
-    /// Its state.
+    /// The backend's state.
     pub state: State,
     /// How long it has been in this state.
     pub since_ms: u64,

@@ -31,7 +31,7 @@ pub(crate) enum ConnectError {
 /// How to connect to a backend.
 #[derive(Debug, Clone)]
 pub(crate) struct Dial {
-    /// Its address.
+    /// The backend's address.
     pub addr: SocketAddr,
     /// The TLS settings, and the name for which the backend's certificate must be valid. `None` without TLS.
     pub tls: Option<(ClientTls, String)>,

@@ -115,7 +115,7 @@ impl Http1Pool {
         };
         connection.answered = Instant::now();
         connection.idle_max = if is_upgrade {
-            // Some servers stop reading HTTP even if they refuse.
+            // Some servers stop reading HTTP even if they refuse an upgrade.
             Duration::ZERO
         } else {
             idle_max(response.headers())

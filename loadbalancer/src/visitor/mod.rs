@@ -18,11 +18,11 @@ const FORWARDED_PREFIX: &str = "x-forwarded-";
 /// The client of a connection, or of one request from a trusted proxy.
 #[derive(Debug)]
 pub(crate) struct Visitor {
-    /// Its address.
+    /// The client's address.
     pub(crate) ip: IpAddr,
     /// Whether it uses TLS.
     pub(crate) is_secure: bool,
-    /// Its address for backends, written once for all its requests.
+    /// The client's address as a header value for backends, formatted once for all its requests.
     name: HeaderValue,
     relay: Option<Box<Relay>>,
 }

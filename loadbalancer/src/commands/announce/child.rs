@@ -24,7 +24,7 @@ const GUARD: &str = "__guard";
 const WITHHELD: [&str; 3] = ["ETCDCTL_USER", "ETCDCTL_PASSWORD", EXIT_WITH_PARENT];
 /// How long the processes that are left over have between SIGTERM and SIGKILL.
 const KILL_AFTER: Duration = Duration::from_secs(10);
-/// Pause between two looks at whether they have ended.
+/// Interval between checks of whether the remaining processes have exited.
 const PAUSE: Duration = Duration::from_millis(20);
 /// Exit codes, as in a shell.
 const NOT_EXECUTABLE: u8 = 126;

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 /// Time for the balancers to learn of the withdrawal. It usually takes them milliseconds.
 const NOTICED_WITHIN: Duration = Duration::from_secs(1);
-/// Pause between two looks at the connections.
+/// Interval between polls of the connections.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The states of sockets, as in the kernel's `tcp_states.h`.
 const ESTABLISHED: &str = "01";
