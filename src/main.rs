@@ -60,12 +60,12 @@ fn worker_threads(command: &OwnCommand, warnings: &mut Vec<String>) -> Option<us
     }
     match command {
         OwnCommand::Node(_) => Some(kv_node::worker_threads()),
-        // Nothing in it blocks, so the main thread can do the work of a single one.
+        // Nothing in the balancer blocks, so the main thread can replace a single worker thread.
         OwnCommand::Balancer(_) => match kv_node::worker_threads() {
             1 => Some(0),
             threads => Some(threads),
         },
-        // One runs beside every instance of a service, and it mostly waits.
+        // An announcer runs beside every instance of a service, and it mostly waits.
         OwnCommand::Announce(_) => Some(0),
         _ => None,
     }
@@ -86,7 +86,8 @@ async fn execute(invocation: Invocation) -> anyhow::Result<ExitCode> {
 }
 
 async fn run(command: OwnCommand, warnings: Vec<String>) -> anyhow::Result<ExitCode> {
-    // Caught first, so that no signal is lost. The others can prompt for a confirmation or a password, and there Ctrl-C has to end them.
+    // Catch signals first, so that none is lost, except in commands that can prompt for a confirmation or a
+    // password: Ctrl-C must end those.
     let caught = match command {
         OwnCommand::Recover(_) | OwnCommand::Announce(_) | OwnCommand::Services(_) => None,
         // Salvage never yields, and is safe to interrupt at any point.
@@ -116,7 +117,7 @@ async fn run(command: OwnCommand, warnings: Vec<String>) -> anyhow::Result<ExitC
         OwnCommand::Node(args) => {
             let filter = |_| args.log_filter();
             start_log(&args.log_level, filter, &args.log, warnings)?;
-            // The demo says it once for all its children.
+            // The demo prints the warning once for all its children.
             if let Some(warning) = BUILD_WARNING
                 && std::env::var_os(EXIT_WITH_PARENT).is_none()
             {

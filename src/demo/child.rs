@@ -33,7 +33,7 @@ const HEALTHY_AFTER: Duration = Duration::from_secs(30);
 pub(crate) enum EventKind {
     /// The process was started.
     Started {
-        /// Its process id.
+        /// The child's process id.
         pid: u32,
     },
     /// The child is ready for the first time since it was started.
@@ -43,21 +43,21 @@ pub(crate) enum EventKind {
     },
     /// The child ended unexpectedly.
     Died {
-        /// How.
+        /// How the process ended.
         death: Death,
         /// Pause before it is restarted.
         again_in: Duration,
     },
     /// The child could not be started.
     NotStarted {
-        /// Why.
+        /// The cause of the failure.
         error: anyhow::Error,
         /// Pause until the next attempt.
         again_in: Duration,
     },
     /// The child was killed, because it did not stop when asked.
     Killed,
-    /// Somebody did something to it in the console.
+    /// A user has killed, started, paused or resumed the child in the console.
     Ordered(Order),
 }
 
@@ -239,7 +239,7 @@ impl Supervisor {
     }
 
     async fn end(&mut self, mut running: Running) {
-        // A paused process would not notice.
+        // A paused process would not handle SIGTERM.
         let _ = running.signal(Signal::CONT);
         // Fails only if the process has already ended.
         let _ = running.signal(Signal::TERM);

@@ -176,7 +176,7 @@ async fn second_interrupt() {
     tokio::time::sleep(SECOND_INTERRUPT_AFTER).await;
     match tokio::signal::unix::signal(tokio::signal::unix::SignalKind::interrupt()) {
         Ok(mut interrupt) => drop(interrupt.recv().await),
-        // Without it, each child is still killed after its grace period.
+        // Without a signal handler, each child is still killed after its grace period.
         Err(_) => std::future::pending().await,
     }
 }

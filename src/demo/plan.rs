@@ -137,13 +137,13 @@ pub(crate) enum Role {
 /// One child process.
 #[derive(Debug, Clone)]
 pub(crate) struct ChildSpec {
-    /// Its name in messages and in the name of its log file.
+    /// The process's name in messages and in the name of its log file.
     pub(crate) name: String,
-    /// Its role.
+    /// The process's role.
     pub(crate) role: Role,
     /// The program. `None`: this one.
     pub(crate) program: Option<PathBuf>,
-    /// Its arguments.
+    /// The command-line arguments.
     pub(crate) args: Vec<String>,
     /// Responds with 200 once the child is ready.
     pub(crate) ready_url: Option<String>,
