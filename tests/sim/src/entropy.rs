@@ -1,8 +1,8 @@
 //! Makes random numbers from the operating system deterministic, such as those for tokio's `select!`, hash maps and
 //! election timeouts.
 //!
-//! They all come from the C library's `getrandom`. This program defines that symbol itself, with numbers derived from
-//! the simulation's seed. std and the crate `getrandom` then use this function.
+//! All of this randomness comes from the C library's `getrandom`. This program defines that symbol itself,
+//! with numbers derived from the simulation's seed. std and the crate `getrandom` then use this function.
 
 use std::{
     ffi::{c_uint, c_void},

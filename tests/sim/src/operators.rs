@@ -26,7 +26,7 @@ const WRITTEN_MIN: usize = 5;
 /// What operators have done so far.
 pub(crate) type Requests = Arc<Mutex<Vec<(Rewrite, Ending)>>>;
 
-/// Sends random rewrites until the client has had enough.
+/// Sends random rewrites until the client is told to stop.
 pub(crate) async fn run(mut client: Client, requests: Requests) {
     loop {
         client.pause(Duration::from_millis(200)).await;

@@ -170,7 +170,7 @@ impl Machine {
             return;
         }
         if let Some(exit) = &mut self.exit {
-            // Remaining tasks of an earlier process may still report to the old one.
+            // Remaining tasks of an earlier process may still report to the old slot.
             *exit = ExitSlot::default();
         }
         let opened = match self.open() {

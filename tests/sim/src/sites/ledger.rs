@@ -73,7 +73,7 @@ impl Contents {
 
 #[derive(Default)]
 pub(super) struct Ledger {
-    /// Each with the revision after it.
+    /// The acknowledged writes, each with the revision after it.
     facts: Vec<(i64, Fact)>,
     acknowledged: u64,
 }

@@ -37,7 +37,7 @@ use crate::{
 };
 
 const URL: &str = "file:///archive";
-/// The pair, and the spare one.
+/// The primary, the standby, and a spare site.
 const SITES: usize = 3;
 const SPARE: usize = 2;
 const DRILLS: usize = 2;

@@ -114,7 +114,7 @@ impl Link {
         }
     }
 
-    /// The way of a request to the store.
+    /// Simulates the transit of a request to the store.
     async fn arrive(&self, bytes: usize) -> Result<()> {
         let condition = self.condition();
         let latency_ms = 1 + self.objects.random.lock().below(condition.latency_ms + 20);

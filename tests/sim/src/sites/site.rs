@@ -35,7 +35,7 @@ pub(super) struct Site {
     reserve: RefCell<Vec<Machine>>,
     /// Whether the operator wants it to run. A fault starts a node again only then.
     pub is_on: Cell<bool>,
-    /// Whether what it acknowledges is expected to be lost.
+    /// Whether the writes that this site acknowledges are expected to be lost.
     pub is_outcast: Cell<bool>,
     /// Counts how often its data were replaced.
     pub generation: Cell<u64>,
@@ -113,7 +113,7 @@ impl Site {
         }
     }
 
-    /// Kills that node, and forgets its machine.
+    /// Kills the added node, and forgets its machine.
     pub(super) fn drop_added_node(&self) {
         for mut machine in self.machines.borrow_mut().drain(self.founders..) {
             machine.crash(Ending::Process);
