@@ -167,7 +167,7 @@ fn a_destroyed_cluster_is_restored_to_a_prefix_of_its_history() {
         return;
     };
     let dir = tempfile::tempdir().unwrap();
-    // How much it lacks depends on the speed of the machine.
+    // How many writes the restored cluster lacks depends on the speed of the machine.
     let args = [
         "lose-cluster",
         "--rounds",

@@ -628,7 +628,7 @@ async fn keys_can_be_browsed_and_changed() {
         }
     })
     .await;
-    // Until it is compacted, which the page says.
+    // The history lasts until it is compacted, which the page reports.
     let written = put(&client, "color", "blue").await.unwrap();
     let request = CompactionRequest {
         revision: written,

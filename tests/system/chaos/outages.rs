@@ -31,7 +31,7 @@ fn a_leader_behind_a_faulty_link_gives_way() {
     let out = tempfile::tempdir().unwrap();
     let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/chaos/outages"))
         .env("QUORATE_BINARY", QUORATE)
-        // The simulation checks how long it takes. Here, other tests keep the machine busy.
+        // The simulation checks the timing. Here, other tests keep the machine busy.
         .args(["--faults", "mtu", "--seconds", "15", "--untimed", "--out"])
         .arg(out.path())
         .run();

@@ -56,7 +56,7 @@ async fn chaos_keeps_the_members_even_if_one_is_stopped() {
     docker(&["wait", &containers[0]]);
     chaos(&project, "add-node", 2, "run `docker start ");
     assert_eq!(project.containers("kv-node"), containers);
-    // A new container would now continue as that member.
+    // A new container would now continue as the removed container's member.
     docker(&["rm", &containers[0]]);
     chaos(&project, "add-node", 2, "is not among the running nodes");
     project.voters_are(&nodes).await;

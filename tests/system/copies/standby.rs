@@ -31,7 +31,7 @@ async fn write_until_fenced(client: Client, prefix: &str) -> Vec<String> {
 /// Promotes a standby while the primary is written to, and checks that it has every acknowledged write.
 async fn hand_over(from: &Site<'_>, to: &Site<'_>, prefix: &'static str) {
     let writer = tokio::spawn(write_until_fenced(from.client.clone(), prefix));
-    // Otherwise it could be fenced before its first write.
+    // Otherwise the primary could be fenced before its first write.
     let first = format!("{prefix}0");
     let is_written = || async {
         from.keys_at(0)

@@ -15,9 +15,9 @@ const BLOCK_BYTES: usize = 10 << 10;
 pub(super) enum Harm {
     Missing,
     Empty,
-    /// To so many thousandths of the bytes in use.
+    /// Truncates the file to this many thousandths of the bytes in use.
     Truncated(usize),
-    /// After so many thousandths of them.
+    /// Flips a bit at this offset, in thousandths of the bytes in use.
     Bit(usize),
     /// A bit in the large value with this number. Members store a value at different offsets.
     Value(usize),
@@ -25,7 +25,8 @@ pub(super) enum Harm {
 }
 
 impl Harm {
-    /// Does it to the largest file of a kind, or the one with the value. Returns false if there is none, or if it has no such place.
+    /// Applies the corruption to the largest file of a kind, or the one with the value. Returns false if
+    /// there is none, or if it has no such place.
     pub(super) fn apply(self, dir: &Path, kind: &str, older: &Image, ledger: &Ledger) -> bool {
         let paths = paths_in(dir).into_iter().filter(|path| kind_of(path) == kind);
         let files = paths.map(|path| (used_bytes(&dir.join(&path)), path));

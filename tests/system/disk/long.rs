@@ -93,7 +93,7 @@ async fn cases(bench: &mut Bench) -> Vec<Case> {
 
 /// What the jobs share.
 struct Sweep {
-    /// The next one is the last.
+    /// The cases that have not run yet. The next one is at the end.
     waiting: RefCell<Vec<Case>>,
     summary: RefCell<Summary>,
     end: Option<Instant>,

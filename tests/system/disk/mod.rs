@@ -17,7 +17,7 @@ mod salvage;
 mod short;
 mod summary;
 
-/// How a case has ended that kept all promises.
+/// The outcome of a case that violated no guarantee.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
     /// This run did not have the operation or the file.

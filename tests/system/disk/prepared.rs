@@ -17,7 +17,7 @@ const FORMAT_3: &str = "--compatible-with=0.1.1";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Base {
     Empty,
-    /// The past of the next two.
+    /// An earlier state, from which the next two bases are derived.
     Older,
     Stopped,
     /// The last writes are only in the log.

@@ -184,7 +184,7 @@ async fn a_stranger_does_not_keep_the_majority_from_starting() {
         .until_ok(&format!("{}/readyz", third.client_url))
         .await;
 
-    // The first one meets only the stranger.
+    // The first member meets only the node with the foreign disk.
     rig.cluster.nodes[1].start_again();
     rig.until_shows(1, "quorate endpoint status").await;
     rig.cluster.nodes[2].start_again();

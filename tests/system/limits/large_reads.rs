@@ -17,7 +17,8 @@ use crate::harness::{Attacker, Cluster, Launcher, eventually_within, framed};
 
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const WAITING: &str = "quorate_requests_waiting_for_memory";
-/// Two responses with one value fill the lane for those, and two with all values that for lists.
+/// Memory for reads, in bytes. Two single-value responses fill their lane, and two responses with all values
+/// fill the lane for lists.
 const MEMORY: usize = 2_000_000;
 const VALUE_BYTES: usize = 800_000;
 const VALUES: usize = 3;

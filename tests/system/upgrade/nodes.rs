@@ -67,7 +67,7 @@ impl Nodes {
                 async { answer }
             })
             .await;
-            // A node would get over these, and give the right answers anyway.
+            // A node would recover from these errors, and give the right answers anyway.
             let log = self.cluster.nodes[index].log();
             for complaint in ["the store is damaged", "cannot use the saved index"] {
                 assert!(!log.contains(complaint), "{log}");

@@ -20,7 +20,7 @@ pub(super) enum Form {
     Ca,
     AnyUsage,
     CriticalPolicy,
-    /// The last three at once.
+    /// Combines the three preceding forms.
     Mixed,
 }
 
