@@ -57,7 +57,7 @@ impl StoredEntry {
         StoredEntry { entry, id }
     }
 
-    /// Its position in the list, which is ordered by time.
+    /// The entry's position in the list, which is ordered by time.
     pub(crate) fn position(&self) -> Position {
         let unix_ms = u64::try_from(self.entry.registered_at.timestamp_millis()).unwrap_or(0);
         Position { unix_ms, id: self.id }

@@ -58,12 +58,12 @@ pub(crate) struct Position {
 }
 
 impl Position {
-    /// Its key in the index from the newest to the oldest entry.
+    /// The entry's key in the index from the newest to the oldest entry.
     pub(crate) fn newest_first_key(self) -> String {
         format!("{BY_TIME}{:016x}{:032x}", !self.unix_ms, !self.id)
     }
 
-    /// Its key in the index from the oldest to the newest entry.
+    /// The entry's key in the index from the oldest to the newest entry.
     pub(crate) fn oldest_first_key(self) -> String {
         format!("{BY_TIME_ASC}{:016x}{:032x}", self.unix_ms, self.id)
     }

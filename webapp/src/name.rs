@@ -52,7 +52,7 @@ pub(crate) enum NameError {
         /// How many scalars it has.
         chars: usize,
     },
-    /// Its comparison key would be longer than [`KEY_BYTES_MAX`] bytes.
+    /// The name's comparison key would be longer than [`KEY_BYTES_MAX`] bytes.
     #[error("this name is too long once its compatibility characters are expanded")]
     ExpandsTooFar,
     /// The name contains a forbidden character.
@@ -60,15 +60,15 @@ pub(crate) enum NameError {
     Forbidden {
         /// The kind of character, with its article.
         what: &'static str,
-        /// Its code point.
+        /// The character's code point.
         code: u32,
-        /// Its position in the trimmed text, counted from 1.
+        /// The character's position in the trimmed text, counted from 1.
         position: usize,
     },
     /// The name has no visible character.
     #[error("a name needs at least one visible character")]
     Invisible,
-    /// Its first character is a combining mark.
+    /// The name's first character is a combining mark.
     #[error("a name cannot start with a combining mark")]
     StartsWithMark,
     /// `.` or `..`.

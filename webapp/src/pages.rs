@@ -40,7 +40,7 @@ struct Shell<'a> {
 struct Form {
     typed: String,
     error: Option<String>,
-    /// What it continues, if it has been sent before.
+    /// The earlier submission that the form retries, if any.
     submission: Option<Submission>,
     /// Whether the visitor came for something else, so that the field must not take the focus.
     is_secondary: bool,

@@ -1,8 +1,9 @@
 //! The lookup by the beginning of a name, which ignores accents and the form of apostrophes.
 //!
-//! It needs no index, so it also finds the names that earlier releases write. It reads the names' own keys in order.
-//! After each read, the last key shows where the next match can be at the earliest, and the next read starts there.
-//! The cost therefore depends on the number of spellings of the text, not on the number of names.
+//! The search needs no index, so it also finds the names that earlier releases write. It reads the names' own
+//! keys in order. After each read, the last key shows where the next match can be at the earliest, and the
+//! next read starts there. The cost therefore depends on the number of spellings of the text, not on the
+//! number of names.
 
 use crate::entry::{Entry, StoredEntry};
 use crate::keys::{BY_NAME, after, name_key, prefix_end};

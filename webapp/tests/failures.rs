@@ -170,7 +170,7 @@ async fn a_form_that_outlasts_an_outage_recognizes_its_entry_on_any_host() {
     let other = Web::start(&store, "web-2").await;
     assert_eq!(other.submit_to(&action, "Ada").await.status(), 303);
     assert_eq!(other.submit("Ada").await.status(), 409, "another visitor");
-    // The same ticket in the same millisecond must not replace Ada in the list.
+    // Reusing the ticket in the same millisecond must not replace Ada in the list.
     assert_eq!(other.submit_to(&action, "Grace").await.status(), 303);
     assert_eq!(store.values("").len(), 2 * KEYS_PER_NAME);
     assert_eq!(header(&other.get(&action).await, "location"), "/");

@@ -1,7 +1,7 @@
 //! An in-memory store with the part of etcd's API that the web app uses. Tests can make its calls fail.
 //!
-//! It supports only equality of create revisions, puts, and ranges in ascending key order. It rejects everything
-//! else, so that a test cannot pass by accident.
+//! The fake store supports only equality of create revisions, puts, and ranges in ascending key order. It
+//! rejects everything else, so that a test cannot pass by accident.
 
 use kv_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kv_proto::etcdserverpb::kv_server::{Kv, KvServer};
