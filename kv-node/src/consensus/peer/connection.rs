@@ -297,7 +297,7 @@ impl NetStreamAppend<TypeConfig> for Connection {
                     std::future::ready(frame.ok().map(|payload| Frame { payload }))
                 });
             // Without `take_until`, HTTP/2 would keep consuming requests that belong to the next stream. It
-            // must be the outermost adapter, because `flow` may wait for a response that is no longer read.
+            // must be the outermost adapter, because the inner ones may wait without polling their input.
             let frames = paced(self.network.clone(), self.target, Box::pin(frames)).take_until(ended);
             let mut request = with_summary(frames, Some(&summary));
             commit_interest::invite(&mut request);

@@ -1,9 +1,8 @@
 //! Decides when openraft can create the next request of a stream of AppendEntries.
 //!
-//! openraft sends two kinds of requests: with entries, and without, to say how far the log has been committed. One without entries waits as long
-//! as another one will follow anyway: until all earlier ones have been answered, or all their entries are committed. This saves messages:
-//! under load, the next entries follow soon, and say as well what has been committed. If nobody on the follower waits for commits
-//! ([`super::commit_interest`]), it also waits for the next entries, for up to [`HOLD_MAX`].
+//! openraft sends requests with entries, and requests without entries that only announce the commit index. If no client of the follower waits
+//! for commits ([`super::commit_interest`]), the announcement waits up to [`HOLD_MAX`] for the next entries, which carry the commit index too.
+//! openraft creates a request only when its stream is polled, so not polling delays the announcement.
 
 use std::{
     sync::Arc,
@@ -40,33 +39,12 @@ struct Sent {
     /// Whether the latest request had entries, and only commands. A change of members is never held back.
     had_commands: bool,
     notice: Notice,
-    /// Woken when a response or a notice changes what it waits for.
+    /// The task that sends the requests, while it waits. A notice wakes it.
     sender: Option<Waker>,
 }
 
-/// When the next request may be created.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Next {
-    Now,
-    /// When the latest request is [`HOLD_MAX`] old.
-    Soon,
-    /// After a response, or a change of the log.
-    Later,
-}
-
 impl Sent {
-    fn next(&self, log: Extent) -> Next {
-        if Some(log.appended) > self.last {
-            Next::Now
-        } else if self.holds() {
-            Next::Soon
-        } else if self.unanswered > 0 && Some(log.committed) < self.last {
-            Next::Later
-        } else {
-            Next::Now
-        }
-    }
-
+    /// Whether the next request has to wait, unless there are new entries.
     fn holds(&self) -> bool {
         self.notice == Notice::Unawaited && self.had_commands
     }
@@ -77,12 +55,6 @@ impl Sent {
             payloads.peek().is_some() && payloads.all(|payload| matches!(payload, EntryPayload::Normal(_)));
         self.last = last_index(request);
         self.unanswered += 1;
-    }
-
-    fn wake(&mut self) {
-        if let Some(sender) = self.sender.take() {
-            sender.wake();
-        }
     }
 }
 
@@ -99,10 +71,10 @@ impl Flow {
         stream::poll_fn(move |context| {
             let mut sent = self.0.lock();
             // The log only grows, so it matters only while the request waits.
-            while sent.next(extent) != Next::Now {
+            while sent.holds() && Some(extent.appended) <= sent.last {
                 if let Poll::Ready(Some(now)) = log.poll_next_unpin(context) {
                     extent = now;
-                } else if sent.next(extent) == Next::Soon && due.poll_unpin(context).is_ready() {
+                } else if due.poll_unpin(context).is_ready() {
                     sent.had_commands = false;
                 } else {
                     sent.sender = Some(context.waker().clone());
@@ -129,16 +101,15 @@ impl Flow {
     pub(super) fn answered(&self) {
         let mut sent = self.0.lock();
         sent.unanswered = sent.unanswered.saturating_sub(1);
-        if sent.unanswered == 0 && !sent.holds() {
-            sent.wake();
-        }
     }
 
     /// Notes what the follower says about its clients.
     pub(super) fn told(&self, notice: Notice) {
         let mut sent = self.0.lock();
         sent.notice = notice;
-        sent.wake();
+        if let Some(sender) = sent.sender.take() {
+            sender.wake();
+        }
     }
 }
 
@@ -173,32 +144,6 @@ mod tests {
             entries: (prev + 1..=last).map(entry).collect(),
             leader_commit: None,
         }
-    }
-
-    #[tokio::test]
-    async fn a_request_without_entries_waits_while_another_will_follow() {
-        let (log, extent) = watch::channel(Extent {
-            appended: 2,
-            ..Extent::default()
-        });
-        let flow = Flow::default();
-        let created = [request(0, 2), request(2, 2), request(2, 5), request(5, 5)];
-        let mut requests = flow.clone().requests(stream::iter(created), extent);
-
-        assert!(requests.next().await.is_some());
-        assert!(
-            requests.next().now_or_never().is_none(),
-            "it says nothing that cannot wait"
-        );
-        flow.answered();
-        assert!(requests.next().await.is_some(), "now it is the only one");
-
-        // New entries do not wait.
-        log.send_modify(|extent| extent.appended = 5);
-        assert!(requests.next().await.is_some());
-        // Nor does the notification that all of them are committed.
-        log.send_modify(|extent| extent.committed = 5);
-        assert!(requests.next().await.is_some());
     }
 
     #[tokio::test(start_paused = true)]
