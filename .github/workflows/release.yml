@@ -27,6 +27,12 @@ jobs:
           docker version
       - uses: actions/checkout@v4
       - uses: dtolnay/rust-toolchain@stable
+        with:
+          # For profile-guided optimization, like Python.
+          components: llvm-tools
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
       # Without a cache, so that a release is built from its sources alone.
       - run: scripts/release
       - run: scripts/try-demo target/dist/quorate
