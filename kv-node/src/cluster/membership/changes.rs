@@ -14,6 +14,7 @@ use crate::{
         control::{ChangeAnswer, ChangeRequest, ControlError},
         status::MemberInfo,
     },
+    consensus::health::limits::LEAVING_LEADER_DELAY,
     consensus::raft::{leader::Leader, transfer},
     format::types::{Member, MemberRole},
 };
@@ -21,9 +22,6 @@ use crate::{
 /// Pause before a request is retried, unless the leader changes earlier.
 pub(super) const REROUTE_PAUSE: Duration = Duration::from_millis(50);
 
-/// How long a node that becomes the leader while it is leaving handles the changes of others first. If it transferred the leadership at once,
-/// two leaving nodes could pass it back and forth, and no node would be removed.
-const LEAVING_LEADER_DELAY: Duration = Duration::from_millis(500);
 /// The shortest time that a promotion waits for entries that are on their way to the learner.
 const IN_FLIGHT_MIN: Duration = Duration::from_millis(200);
 /// How long a promotion waits for the response of a learner that has all entries, which may have started since the last heartbeat.

@@ -174,6 +174,11 @@ pub(crate) const REPORT_SKEW_MS: u64 = 500;
 pub(crate) const REPLACED_MEMBER_SILENCE: Duration = Duration::from_secs(5);
 /// If silent members are never removed, one that has been silent for this long no longer delays the replacement of others.
 pub(crate) const MEMBER_ABSENCE: Duration = Duration::from_secs(600);
+/// How long a node that becomes the leader while it is leaving handles the changes of others first. If it transferred the leadership at once,
+/// two leaving nodes could pass it back and forth, and no node would be removed.
+pub(crate) const LEAVING_LEADER_DELAY: Duration = Duration::from_millis(500);
+/// A new leader has not heard from all voters yet. If it calls the cluster unhealthy, a leaving node asks once more after this time.
+pub(crate) const NEW_LEADER_DELAY: Duration = Duration::from_millis(300);
 
 const _: () = {
     assert!(

@@ -14,6 +14,7 @@ use crate::{
         changes::ChangeError,
         rules::{Change, Refusal},
     },
+    consensus::health::limits::NEW_LEADER_DELAY,
     consensus::raft::closing,
     data_dir::identity::Identity,
     node::{Node, archiver},
@@ -26,8 +27,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node tries to leave its cluster. After that, it stops and remains a member.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A new leader has not heard from all voters yet. If it calls the cluster unhealthy, a leaving node asks once more after this time.
-const NEW_LEADER_DELAY: Duration = Duration::from_millis(300);
 
 impl Running {
     /// Leaves the cluster for good and returns `true`. If that would break the quorum or `--min-voters`, or fails,
