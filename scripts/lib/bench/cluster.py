@@ -106,8 +106,9 @@ class MeasuredCluster(Cluster):
         return row | {"cpu_us": cpu_seconds_used * 1e6 / operations, "switches": switches / operations}
 
     def _current_leader(self) -> Node:
-        """Asks through the command line, because `leader` does not log in."""
-        for report in json.loads(output_of(self.command("endpoint", "status", "-w", "json"))):
+        """Asks through the command line, because `leader` does not log in. etcd reports its status only to the root role."""
+        login = ["--user=root:root"] if self._login else []
+        for report in json.loads(output_of([self._client, "endpoint", "status", "-w", "json", *self.client_flags(), *login])):
             if report["Status"].get("leader") == report["Status"]["header"]["member_id"]:
                 return next(node for node in self.nodes if node.client_url == report["Endpoint"])
         raise Failure("the cluster has no leader")
