@@ -457,7 +457,8 @@ impl Demo {
                 false
             }
             EventKind::Died { death, .. } => {
-                (child.pid, child.ready) = (None, announced && child.ready);
+                child.pid = None;
+                child.ready &= announced;
                 // If the process was killed by a signal, its log does not explain why.
                 if death.status.code().is_some() {
                     report::log_tail(&self.data.log_path(&child.spec.name), death.log_from);

@@ -161,7 +161,9 @@ async fn node_with_tls(dir: &Path) -> (Process, [u16; 3]) {
     command.args(["-c", script, QUORATE]);
     command.current_dir(dir).run_async().await.assert_success();
     let first = free_ports(3);
-    let [client, peer, metrics] = [first, first + 1, first + 2];
+    let client = first;
+    let peer = first + 1;
+    let metrics = first + 2;
     let flags = format!(
         "node --name=n1 --data-dir=DIR/data --listen-client-urls=https://127.0.0.1:{client} --listen-peer-urls=https://127.0.0.1:{peer} \
          --listen-metrics-urls=http://127.0.0.1:{metrics} --cert-file=DIR/day.pem --key-file=DIR/day-key.pem \
@@ -297,7 +299,8 @@ async fn the_console_draws_a_broken_link_and_a_slow_disk() {
     }
     let cluster = Launcher::new(3).flags(["--demo"]).start().await;
     let leader = cluster.agreed_leader().await;
-    let [one, other] = [(leader + 1) % 3, (leader + 2) % 3];
+    let one = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     let browser = Browser::open(1280, true).await;
     browser
         .go(&format!("{}/console/", cluster.members[leader].client_url))

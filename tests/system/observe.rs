@@ -252,7 +252,8 @@ async fn each_failure_raises_its_alerts_and_every_panel_has_data() {
 
     let leader = system.cluster.leader().await;
     let nodes = instances(&system);
-    let [first, second] = [(leader + 1) % 3, leader];
+    let first = (leader + 1) % 3;
+    let second = leader;
     let down = |node: usize| format!("QuorateMemberDown {}", nodes[node]);
     system.cluster.nodes[first].kill();
     prometheus

@@ -74,8 +74,8 @@ mod tests {
                 range_end: if end == 30 { bytes::Bytes::new() } else { vec![b'a' + end].into() },
                 prev_kv: false,
             };
-            let (deletes, others): (Vec<_>, Vec<_>) =
-                (deletes.iter().map(delete).collect(), others.iter().map(delete).collect());
+            let deletes: Vec<_> = deletes.iter().map(delete).collect();
+            let others: Vec<_> = others.iter().map(delete).collect();
             let mut set = Intervals::default();
             let mut more = Intervals::default();
             deletes.iter().for_each(|delete| set.insert(delete));

@@ -31,7 +31,8 @@ impl Journal {
         while self.bytes > JOURNAL_BYTES_MAX
             && let Some(oldest) = self.steps.pop_front()
         {
-            (self.since, self.bytes) = (oldest.at.index, self.bytes - oldest.bytes());
+            self.since = oldest.at.index;
+            self.bytes -= oldest.bytes();
         }
     }
 

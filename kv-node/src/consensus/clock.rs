@@ -188,7 +188,8 @@ mod tests {
                         }
                     }
                     Step::Lead(node) => {
-                        (leader, term) = (node, term + 1);
+                        leader = node;
+                        term += 1;
                         log.push((term, None));
                     }
                     Step::Stamp => {
@@ -204,7 +205,8 @@ mod tests {
                         clock.stamped(0, replicated.unwrap_or(0));
                         nodes[node] = (clock, applied);
                         if node == leader {
-                            (leader, term) = (node, term + 1);
+                            leader = node;
+                            term += 1;
                             log.push((term, None));
                         }
                     }

@@ -34,7 +34,8 @@ async fn merged(server: &Server, request: pb::RangeRequest) -> Result<(pb::Range
         let piece = piece?.range_response.unwrap();
         merged.kvs.extend(piece.kvs);
         merged.header = piece.header.or(merged.header);
-        (merged.more, merged.count) = (merged.more | piece.more, merged.count.max(piece.count));
+        merged.more |= piece.more;
+        merged.count = merged.count.max(piece.count);
         count += 1;
     }
     Ok((merged, count))

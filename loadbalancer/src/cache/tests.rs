@@ -247,7 +247,8 @@ proptest! {
                 }
                 None => {
                     answer(writer.slot(&cache), 204, &[], "");
-                    (stored, expected) = (stored + 1, None);
+                    stored += 1;
+                    expected = None;
                 }
             }
             prop_assert_eq!(&reader.slot(&cache).get().map(Response::into_body), &expected);

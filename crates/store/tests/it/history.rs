@@ -119,7 +119,8 @@ proptest! {
                 Step::Transfer => {
                     let copy = Store::in_memory(options()).expect("opens");
                     transfer(&store, &copy, chunk);
-                    (store, on_disk) = (copy, false);
+                    store = copy;
+                    on_disk = false;
                 }
             }
         }

@@ -56,7 +56,8 @@ impl Total {
                 last: revision,
                 count: 0,
             });
-            (written.last, written.count) = (revision, written.count + 1);
+            written.last = revision;
+            written.count += 1;
         }
         if part.applied || all.revision == 0 {
             all.revision = revision;

@@ -408,7 +408,8 @@ async fn watches_locks_and_elections_are_shown_as_by_etcdctl() {
     ok(&etcd, &["del", "a/1"]).await;
     for format in FORMATS {
         let args = ["watch", "a/", "--prefix", "--rev", "2", "--prev-kv", "-w", format];
-        let [ours, theirs] = [ours(&etcd, &args), theirs(&etcd, &args)];
+        let ours = ours(&etcd, &args);
+        let theirs = theirs(&etcd, &args);
         let ours = beginning(ours, ["", ""], has_deletion).await;
         assert_eq!(
             whole(&ours),
@@ -417,7 +418,8 @@ async fn watches_locks_and_elections_are_shown_as_by_etcdctl() {
     }
     let args = ["watch", "-i", "-w", "fields"];
     let lines = ["watch a/1 --rev 2\n", "progress\n"];
-    let [first, second] = [ours(&etcd, &args), theirs(&etcd, &args)];
+    let first = ours(&etcd, &args);
+    let second = theirs(&etcd, &args);
     let first = beginning(first, lines, has_deletion).await;
     assert!(text(&first).contains("progress notify: "), "{}", text(&first));
     assert_eq!(
@@ -429,7 +431,8 @@ async fn watches_locks_and_elections_are_shown_as_by_etcdctl() {
         &["lock", "l", "-w", "fields"][..],
         &["elect", "e", "me", "-w", "fields"],
     ] {
-        let [first, second] = [ours(&etcd, args), theirs(&etcd, args)];
+        let first = ours(&etcd, args);
+        let second = theirs(&etcd, args);
         let first = beginning(first, ["", ""], has_whole_key).await;
         // The entry of the killed command would block the next one until its lease expires.
         let places = ok(&etcd, &["lease", "list"]).await;
@@ -443,7 +446,8 @@ async fn watches_locks_and_elections_are_shown_as_by_etcdctl() {
     }
     ok(&etcd, &["put", "e/1", "leader"]).await;
     let args = ["elect", "-l", "e", "-w", "fields"];
-    let [first, second] = [ours(&etcd, &args), theirs(&etcd, &args)];
+    let first = ours(&etcd, &args);
+    let second = theirs(&etcd, &args);
     let first = beginning(first, ["", ""], has_whole_key).await;
     assert_eq!(
         names(&first),

@@ -582,7 +582,8 @@ mod tests {
                 now += Duration::from_millis(late_ms);
                 // At least one heartbeat in twenty checks, because each check counts for at most 50 ms.
                 if heard == 0 || without == 20 {
-                    (view.signs.count, without) = (view.signs.count + 1, 0);
+                    view.signs.count += 1;
+                    without = 0;
                 } else {
                     without += 1;
                 }

@@ -250,7 +250,8 @@ impl Page {
 
     /// Copies, because an allocator may keep the whole allocation when asked to shrink it.
     fn shrink(&mut self) {
-        (self.keys, self.entries) = (self.keys.clone(), self.entries.clone());
+        self.keys = self.keys.clone();
+        self.entries = self.entries.clone();
     }
 }
 

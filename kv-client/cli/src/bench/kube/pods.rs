@@ -213,7 +213,8 @@ mod tests {
             ..ProptestConfig::default()
         };
         proptest!(config, |(number in 0..100_000_000_u64, version in 1..10_000_u64)| {
-            let ((key, old), (same_key, new)) = (pods.pod(number, version), pods.pod(number, version + 1));
+            let (key, old) = pods.pod(number, version);
+            let (same_key, new) = pods.pod(number, version + 1);
             prop_assert_eq!(key, same_key);
             prop_assert_ne!(&old, &new);
             for path in [UID, NODE_NAME, HOST_IP] {

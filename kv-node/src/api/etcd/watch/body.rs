@@ -287,7 +287,8 @@ mod tests {
                 expected.put_u32(message.encoded_len() as u32);
                 message.encode_raw(&mut expected);
             }
-            let (mut body, mut sent) = (body(answers), Vec::new());
+            let mut body = body(answers);
+            let mut sent = Vec::new();
             let trailers = loop {
                 match body.frame().now_or_never().unwrap().unwrap().unwrap().into_data() {
                     Ok(data) => {

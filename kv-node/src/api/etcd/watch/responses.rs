@@ -167,7 +167,8 @@ mod tests {
             prop_assert_eq!(delivered, expected);
             let main = |event: &mvccpb::Event| event.kv.as_ref().unwrap().mod_revision;
             for two in answers.windows(2) {
-                let (last, first) = (main(two[0].events.last().unwrap()), main(&two[1].events[0]));
+                let last = main(two[0].events.last().unwrap());
+                let first = main(&two[1].events[0]);
                 prop_assert_eq!(two[0].fragment, two[0].watch_id == two[1].watch_id);
                 if two[0].fragment {
                     let with_next = WatchResponse {
