@@ -108,7 +108,7 @@ async fn without_a_quorum_the_page_explains_keeps_the_name_and_recovers() {
     system.cluster.nodes[follower].start_again();
     confirmation(&browser, "Ada Lovelace").await;
 
-    // A visitor who arrives during an outage can go on typing when it ends.
+    // A visitor who arrives during an outage can continue typing when it ends.
     system.cluster.nodes[follower].kill();
     browser.go(&system.site()).await;
     browser.sees("A majority of the storage nodes").await;

@@ -119,7 +119,7 @@ async fn a_member_without_a_name_finds_its_data() {
 }
 
 impl Hosts {
-    /// Saves `backup.db` from a cluster that consists of one host, which goes on running.
+    /// Saves `backup.db` from a cluster that consists of one host, which keeps running.
     async fn old_cluster(&self, i: u16) -> Process {
         let node = self.start(i, "--name old --data-dir old");
         self.ask(i, "put greeting hello").await;

@@ -137,7 +137,7 @@ impl Archive {
         log
     }
 
-    /// Whether readers get this segment, and can go on from it. A late writer can have put it under a name that merging or retention had
+    /// Whether readers get this segment, and can continue from it. A late writer can have put it under a name that merging or retention had
     /// freed, and no restore could continue a backup that names it.
     pub(crate) async fn has(&self, head: &Head) -> Result<bool, ArchiveError> {
         let mut log = self.log(head.timeline, head.header.sequence);

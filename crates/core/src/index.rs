@@ -66,7 +66,7 @@ impl Index {
     }
 
     /// Calls `visit` for every key of the range that exists at the revision `at`, in key order, until it returns false.
-    /// It gets the write that a read at that revision sees, and whether that is the latest one.
+    /// `visit` receives the write that a read at that revision sees, and whether that is the latest one.
     pub(crate) fn visit(
         &self,
         range: KeyRange<'_>,

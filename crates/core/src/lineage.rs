@@ -1,7 +1,7 @@
 //! The identity of a history, and its ancestry.
 //!
 //! A *history* is one sequence of revisions. A standby has that of its primary, and continues it after a planned promotion. A restore or a
-//! forced promotion begins a new one, because the old one may go on elsewhere. Cluster IDs cannot tell histories apart: they follow from the
+//! forced promotion begins a new one, because the old one may continue elsewhere. Cluster IDs cannot tell histories apart: they follow from the
 //! flags, so a cluster that starts again with empty disks has the same one.
 
 use serde::{Deserialize, Serialize};

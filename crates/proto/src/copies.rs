@@ -67,7 +67,7 @@ pub struct Timeline {
     pub is_default: bool,
     /// Whether its cluster was replaced by force.
     pub is_replaced: bool,
-    /// Timelines of other histories that went on beside it.
+    /// Timelines of other histories that continued beside it.
     pub rivals: Vec<u32>,
     /// What can be restored from it.
     pub ranges: Vec<Range>,

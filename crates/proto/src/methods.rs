@@ -1,6 +1,6 @@
 //! The methods of etcd's services: names, messages, and paths of the JSON gateway.
 //!
-//! This is the only table of them: metrics, the gateway, the client and tests use it.
+//! Metrics, the gateway, the client and the tests all use this one table.
 
 use prost::Message;
 

@@ -93,7 +93,7 @@ pub trait DiskFile: Send + Sync + 'static {
     fn clear(&self, range: Range<u64>) -> io::Result<()>;
 
     /// Advises the system to drop its cached copy of the file from `offset` on, before that part is overwritten.
-    /// It may cache a file in units of megabytes, and would treat a whole unit as changed by every small write.
+    /// The kernel may cache a file in units of megabytes, and would treat a whole unit as changed by every small write.
     fn evict_from(&self, _offset: u64) {}
 
     /// Makes data and size durable.

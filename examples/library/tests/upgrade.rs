@@ -1,4 +1,4 @@
-//! The library opens what earlier builds have stored, and goes on lending. tests/fixtures/README.md describes the data.
+//! The library opens what earlier builds have stored, and continues to lend. tests/fixtures/README.md describes the data.
 
 // Tests and their helpers panic on the first unexpected result.
 #![allow(clippy::unwrap_used)]

@@ -116,7 +116,7 @@ impl Monitor {
         let serving = self.leadership.serving();
         let term = self.heard.signs().term;
         match self.leadership.current() {
-            // The same leader may be back in a moment, and then its unanswered calls still count.
+            // The previous leader may be back in a moment, and then the calls that it has not answered still count.
             Leader::Unknown => return false,
             Leader::There(..) if term == *known => {}
             Leader::Here | Leader::There(..) => {

@@ -1,7 +1,7 @@
 //! Disk space that a node sets aside, because freeing space takes some: the store copies what is live before it deletes a file.
 //!
 //! A leader stops accepting writes early enough, but another program can take the last byte. The reserve is a file without contents.
-//! It exists only on a disk with little room, counts as free, and is released as late as possible, since that program may take it too.
+//! The file exists only on a disk with little free space, counts as free, and is released as late as possible, since that program may take it too.
 
 use std::{fs, io, path::Path};
 

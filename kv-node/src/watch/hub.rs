@@ -291,7 +291,7 @@ impl Board {
     }
 
     /// Makes a watch live: it receives the events that are published from now on, starting at revision `from`.
-    /// That revision must not have been published yet. Returns the number with which the watch can be removed.
+    /// Revision `from` must not have been published yet. Returns the number with which the watch can be removed.
     pub(super) fn insert(&mut self, inbox: &Arc<Inbox>, watch: u64, from: i64, spec: &WatchSpec) -> u64 {
         assert!(from > self.published, "{from} is already published");
         let number = self.number();

@@ -62,7 +62,7 @@ mod tests {
 
     use super::*;
 
-    /// How many times a watch has sent late events when a write goes on, if its client accepts this many.
+    /// How many times a watch has sent late events when a write proceeds, if its client accepts this many.
     async fn sent_before_a_write(accepted: u64) -> u64 {
         let priority = Arc::new(Priority::default());
         priority.sent_late();

@@ -98,7 +98,7 @@ async fn deletions_can_be_listed() {
     let mut deleted = Vec::new();
     loop {
         let Some(end) = text.iter().position(|byte| *byte == b'\n') else {
-            text.extend(answers.chunk().await.unwrap().expect("the watch goes on"));
+            text.extend(answers.chunk().await.unwrap().expect("the watch continues"));
             continue;
         };
         let line: Vec<u8> = text.drain(..=end).collect();

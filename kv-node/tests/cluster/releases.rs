@@ -102,7 +102,7 @@ async fn one_member_with_the_flag_holds_back_the_format_of_all() {
         "{report}"
     );
     assert_eq!(undo(&launcher, &nodes, 2).await, 409);
-    // The subject is that nothing happens, although nodes look every second.
+    // The subject is that nothing happens, although nodes check every second.
     tokio::time::sleep(std::time::Duration::from_secs(3)).await;
     assert!(nodes.iter().all(|up| format(up.node.store()) == 3));
 

@@ -439,7 +439,7 @@ impl Discovery {
         self.entries.insert(addr, entry);
     }
 
-    /// Applies a new name or health path. The backend keeps its state, so that it goes on serving meanwhile.
+    /// Applies a new name or health path. The backend keeps its state, so that it keeps serving meanwhile.
     fn update(&mut self, found: Found) {
         let Some(mut entry) = self.entries.remove(&found.dial.addr) else {
             return;

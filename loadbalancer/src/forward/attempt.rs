@@ -73,7 +73,7 @@ impl<'a> Attempt<'a> {
     /// Sends the request, and waits for the head of the response.
     ///
     /// Backends may close idle connections at any moment. A request that meets such a connection gets a new one, if it is safe to repeat it.
-    /// That is neither a fault of the backend nor a retry.
+    /// Reconnecting counts neither as a fault of the backend nor as a retry.
     pub(super) async fn send(
         &self,
         backend: &Backend,

@@ -1,7 +1,7 @@
 //! The fields of an announcement, which people also write by hand.
 //!
 //! An unknown field is no error, because programs add their own. But it may be a misspelled one, so it causes a warning.
-//! The same holds for an invalid `name`, `health` or `protocol`: programs can have fields of their own with these names, and
+//! An invalid `name`, `health` or `protocol` also causes only a warning: programs can have fields of their own with these names, and
 //! must stay reachable.
 
 use std::borrow::Cow;

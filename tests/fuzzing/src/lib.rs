@@ -2,7 +2,7 @@
 //!
 //! The check of a target is a function that takes bytes, and panics if the decoder misbehaves. It is in the module
 //! `fuzz` of the decoder's crate, which is only built for the tests of that crate and with the feature `fuzzing`.
-//! That feature is only enabled by `fuzz/`, where libFuzzer calls the check. In the tests of the crate, [`twin`]
+//! Only `fuzz/` enables the feature, and there libFuzzer calls the check. In the tests of the crate, [`twin`]
 //! calls it with the corpus, arbitrary bytes, and modified valid encodings.
 
 mod mutate;

@@ -267,7 +267,7 @@ pub const OF_SITES: [Mistake; 17] = [
     ),
     mistake(
         "promotion-misses-new-timeline",
-        "a forced promotion does not look whether the source has begun another timeline",
+        "a forced promotion does not check whether the source has begun another timeline",
         "Quorate before release 0.1.2",
     ),
 ];

@@ -1,4 +1,4 @@
-//! A cluster that runs one case after the other. Unlike the rest of the harness, it returns failures, so that a sweep can go on.
+//! A cluster that runs one case after the other. Unlike the rest of the harness, it returns failures, so that a sweep can continue.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

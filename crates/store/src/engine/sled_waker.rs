@@ -42,7 +42,7 @@ impl Waker {
                     break;
                 }
             }
-            // This is the last handle, and sled panics if closing fails.
+            // Dropping the last handle closes sled, which panics if that fails.
             drop(context);
             Ok(())
         };

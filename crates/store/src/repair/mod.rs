@@ -2,7 +2,7 @@
 //!
 //! A *piece* is one checksummed value in the engine. Most pieces are *blocks*, which hold the records (puts and deletions) of
 //! consecutive revisions. The key index in memory has the key, revision, version and length of every record, but not its value.
-//! It therefore tells what a damaged block must contain. The *saved index* is its copy on disk, which spares a restart from reading
+//! The index therefore tells what a damaged block must contain. The *saved index* is its copy on disk, which spares a restart from reading
 //! the blocks that it covers. A *sweep* removes compacted records from their blocks.
 //!
 //! This crate does no networking, so kv-node's `node::maintenance::repair` drives these steps:

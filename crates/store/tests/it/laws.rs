@@ -1,4 +1,4 @@
-//! The same commands have the same results on disk, in memory, after a restart, and from a snapshot.
+//! A sequence of commands has the same results on disk, in memory, after a restart, and from a snapshot.
 
 use bytes::Bytes;
 use kv_core::{Command, MetadataEntry, Range};

@@ -494,7 +494,7 @@ fn a_sweep_frees_space_and_continues_after_a_restart() {
         store.loaded().records > 1000,
         "one slice does not remove everything"
     );
-    assert_eq!(store.sweep_step().expect("goes on"), SweepStep::Removed);
+    assert_eq!(store.sweep_step().expect("continues"), SweepStep::Removed);
     sweep(&store);
     assert!(store.live_bytes() < live / 10);
     assert_eq!(store.hash_kv(0).expect("hashes"), hash);

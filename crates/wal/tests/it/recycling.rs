@@ -54,7 +54,7 @@ fn old_records_are_not_reported_as_a_torn_write() {
     }
 }
 
-/// Each run goes on until the next segments have been recycled and used.
+/// Each run continues until the next segments have been recycled and used.
 #[test]
 fn a_power_cut_or_an_error_at_any_operation_loses_nothing_acknowledged() {
     let mut torn = 0;

@@ -1,4 +1,4 @@
-//! The shop opens what earlier builds have stored, and goes on selling. tests/fixtures/README.md describes the data.
+//! The shop opens what earlier builds have stored, and continues to sell. tests/fixtures/README.md describes the data.
 
 use std::fs;
 

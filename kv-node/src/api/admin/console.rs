@@ -2,7 +2,7 @@
 //!
 //! The page also works while the node is starting, and then says so.
 //!
-//! It has no framework and no build step: browsers load its modules as they are, so it adds nothing to the build, and the
+//! The console has no framework and no build step: browsers load its modules as they are, so it adds nothing to the build, and the
 //! source is what runs. It asks one node, which asks the others, because browsers do not let a page read from other origins.
 
 use axum::{

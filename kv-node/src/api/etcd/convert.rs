@@ -71,7 +71,7 @@ pub(in crate::api) fn compact(request: pb::CompactionRequest) -> Command {
 }
 
 /// A transaction. Its depth is limited by prost, which rejects messages that are nested deeper than 100 levels.
-/// That allows 50 transactions within the outermost one, fewer than [`kv_core::NESTING_MAX`].
+/// prost's limit allows 50 transactions within the outermost one, fewer than [`kv_core::NESTING_MAX`].
 pub(in crate::api) fn txn(request: pb::TxnRequest) -> Result<Txn, ApiError> {
     let ops = |ops: Vec<pb::RequestOp>| ops.into_iter().map(op).collect::<Result<Vec<Op>, ApiError>>();
     Ok(Txn {

@@ -1,6 +1,6 @@
 //! Metrics of this process from the operating system, with the names that Prometheus clients usually use.
 //!
-//! They are read from `/proc` at each scrape. If that fails, a metric keeps its last value.
+//! The values are read from `/proc` at each scrape. If that fails, a metric keeps its last value.
 
 use std::fs;
 

@@ -56,7 +56,7 @@ struct ApiInner {
     admission: Admission,
 }
 
-/// Decides whether a read may go on, once it knows how many bytes it will take.
+/// Decides whether a read may proceed, once it knows how many bytes it will take.
 type Admit<'a> = &'a mut dyn FnMut(usize) -> Result<(), ApiError>;
 
 /// Ranges of keys that are read at the same time. Each can block a thread, and the number of threads is limited.
@@ -182,7 +182,7 @@ impl Api {
         }
     }
 
-    /// Resolves, with the reason, once writes may go on without this node: another cluster has taken over, or the node has lost its leader,
+    /// Resolves, with the reason, once writes may proceed without this node: another cluster has taken over, or the node has lost its leader,
     /// and has not found one within `grace`.
     pub(in crate::api) fn cut_off(&self, grace: Duration) -> BoxFuture<'static, ApiError> {
         let node = self.0.node.clone();

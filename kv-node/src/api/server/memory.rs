@@ -39,7 +39,7 @@ pub(crate) fn for_reads() -> usize {
 
 /// Memory for a response, from before its keys are read until its client has received them.
 ///
-/// It reaches the port in the extensions of the response, in an `Arc`. Such a response is never refused for lack of memory.
+/// The server finds the reservation in the response's extensions, in an `Arc`. Such a response is never refused for lack of memory.
 pub(crate) struct Reservation {
     place: Place,
     /// Keeps others waiting until the response is built.

@@ -199,7 +199,7 @@ impl http_body::Body for Unread {
     }
 
     fn size_hint(&self) -> SizeHint {
-        // This is called before any data is read.
+        // The size is requested before any data is read.
         self.body.size_hint()
     }
 }

@@ -34,7 +34,7 @@ pub(super) const CHECK: &str = "survey";
 pub(super) struct ProbeRequest {
     /// The size of a probe, and of its response.
     bytes: usize,
-    /// See [`Connectivity::limit`]. Probes go on for up to twice as long.
+    /// See [`Connectivity::limit`]. Probes continue for up to twice as long.
     pub limit: Duration,
     /// The probes end after `limit` if this voter answers no packet at all, and a majority has answered quickly. A short pause of either
     /// process looks the same, so a leader never asks for that.

@@ -63,7 +63,7 @@ use crate::{
     watch::Hub,
 };
 
-/// How often a request that is held for an election checks whether it may go on.
+/// How often a request that is held for an election checks whether it may proceed.
 const HOLD_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 type FrameStream = Pin<Box<dyn Stream<Item = Result<Frame, Status>> + Send>>;

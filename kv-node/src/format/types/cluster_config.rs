@@ -1,7 +1,7 @@
 //! The replicated cluster configuration, which does not depend on the flags of the current leader.
 //!
 //! The configuration records the lineage ID with its ancestry, the archive and its encryption, and is changed by compare-and-set.
-//! It does not include the membership, which the Raft paper also calls a configuration.
+//! The membership, which the Raft paper also calls a configuration, is not part of it.
 
 use bytes::Bytes;
 use kv_core::internals::Lineage;

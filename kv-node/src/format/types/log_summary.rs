@@ -75,7 +75,7 @@ pub(crate) struct LogSummary {
     pub lineage: Option<u64>,
     /// The latest terms in ascending order, without a gap. Empty for an empty log.
     pub terms: Vec<TermRecord>,
-    /// The index of the last entry; [`LogSummary::OPEN_ENDED`] if the last term may go on.
+    /// The index of the last entry; [`LogSummary::OPEN_ENDED`] if the last term may get further entries.
     pub last: u64,
     /// The index of the last entry that is known to be committed.
     pub committed: Option<u64>,

@@ -11,7 +11,7 @@
 //! log. The cluster and the member have new IDs, so nodes of the old cluster that return later are rejected. The
 //! survivors' directories are read as `salvage` reads them, so no file in them changes.
 //!
-//! This is a command of the node, because the client knows neither the log nor the store.
+//! `recover` is a command of the node, because the client knows neither the log nor the store.
 
 mod rebuild;
 mod survivor;

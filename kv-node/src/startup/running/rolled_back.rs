@@ -1,6 +1,6 @@
 //! Keeps a member that has an older copy of its disk out of Raft, see [`crate::consensus::raft::promises`].
 //!
-//! It could vote twice in a term, or help to elect a leader that lacks acknowledged writes. So it never runs under its ID again:
+//! Such a member could vote twice in a term, or help to elect a leader that lacks acknowledged writes. So it never runs under its ID again:
 //! it joins as a new member if it found its cluster by itself, and otherwise exits.
 
 use futures::future::join_all;

@@ -465,7 +465,7 @@ async fn a_lock_goes_from_one_user_to_the_next_over_both_ways_in() {
         post(&alice, "lease/revoke", r#"{"ID": 1}"#).await;
     };
     let (next, ()) = tokio::join!(waiting, handing_over);
-    // This is a/2.
+    // The new owner has the key a/2.
     assert_eq!(next["key"], "YS8y");
     let unlock = UnlockRequest { key: "a/2".into() };
     locks.unlock(with(&bob, unlock)).await.unwrap();

@@ -121,7 +121,7 @@ impl View<'_> {
                 .iter()
                 .any(|node| finding.culprits.contains(self.ids[*node]))
             {
-                return Err("blames a sound member".to_owned());
+                return Err("blames a healthy member".to_owned());
             }
             let removed = finding.problem.command.as_deref().unwrap_or_default();
             let is_removed = |node: &usize| removed.ends_with(&format!("remove {}", self.ids[*node]));
@@ -129,7 +129,7 @@ impl View<'_> {
                 .filter(is_removed)
                 .any(|node| self.outage.is_shared() || self.outage.healthy.contains(&node))
             {
-                return Err("advises removing a sound member".to_owned());
+                return Err("advises removing a healthy member".to_owned());
             }
         }
         Ok(())

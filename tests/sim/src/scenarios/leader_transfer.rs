@@ -71,7 +71,7 @@ fn a_member_whose_disk_is_nearly_full_leads_only_if_all_are() {
         until("the alarm has ended", || nodes[2].node.status().errors.is_empty()).await;
         nodes[0].put("key", "value").await;
         assert!(began.elapsed() < Duration::from_secs(3), "{:?}", began.elapsed());
-        // This is longer than the cooldown, after which the priority would count again.
+        // The wait exceeds the cooldown, after which the priority would count again.
         sleep(Duration::from_secs(60)).await;
         assert_eq!(nodes[2].node.term(), term + 1);
 

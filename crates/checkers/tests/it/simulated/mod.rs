@@ -248,7 +248,7 @@ impl Client {
             (Request::LockAcquire { name, .. }, Some(Reply::Lock { key, fencing })) => {
                 self.held = Some((name.clone(), key.clone(), *fencing));
             }
-            // It is unknown whether the client is still waiting for the lock, so it must not use this lease again.
+            // The client may still be waiting for the lock, so it must not use this lease again.
             (Request::LockAcquire { .. }, _) => self.lease = None,
             (Request::LockRelease { .. }, _) => self.held = None,
             (Request::LeaseRevoke { .. }, _) => {

@@ -258,7 +258,7 @@ impl Attempt {
 
     fn observe(&mut self, view: &View, now: Duration, event: Event) {
         let before = std::mem::replace(&mut self.revision, view.revision);
-        // A primary that never sees the fence goes on writing.
+        // A primary that never sees the fence keeps writing.
         let is_overdue = matches!(self.stage, Stage::Draining { target: Some(target) } if target <= before);
         if view.revision > before && !is_overdue {
             self.renew(now);
