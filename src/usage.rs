@@ -83,9 +83,9 @@ fn lines(command: &Command, text: &str, given: &[String], is_set: impl Fn(&str) 
 
 /// Whether the text mentions the flag, and not only a longer one that begins with it.
 fn speaks_of(text: &str, flag: &str) -> bool {
-    let goes_on = |c: char| c.is_ascii_alphanumeric() || c == '-';
+    let continues_flag = |c: char| c.is_ascii_alphanumeric() || c == '-';
     text.match_indices(flag)
-        .any(|(at, _)| !text[at + flag.len()..].starts_with(goes_on))
+        .any(|(at, _)| !text[at + flag.len()..].starts_with(continues_flag))
 }
 
 #[cfg(test)]

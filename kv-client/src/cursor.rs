@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_from_now_on_goes_on_from_its_beginning() {
+    fn a_watch_from_now_on_resumes_from_its_beginning() {
         let mut cursor = Cursor::new(0);
         cursor.created(7);
         assert_eq!(cursor.next(), 8);

@@ -474,7 +474,7 @@ mod tests {
 
     /// The console comes from a node.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn the_last_node_goes_on() {
+    async fn the_last_node_keeps_running() {
         let control = Control::open(2379, None, mpsc::channel(1).0).await.unwrap();
         let (orders, _taken) = mpsc::channel(9);
         for name in ["n1", "n2"] {

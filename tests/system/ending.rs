@@ -89,7 +89,7 @@ async fn what_is_printed_once_may_have_no_reader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn servers_go_on_when_their_log_cannot_be_written() {
+async fn servers_keep_running_when_their_log_cannot_be_written() {
     let dir = tempfile::tempdir().unwrap();
     let first = free_ports(6);
     let [client, peer, kv, http, stats, page] =

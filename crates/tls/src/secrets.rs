@@ -60,8 +60,8 @@ fn hide_base64(text: &str) -> String {
             (false, false) => digits,
         };
         // A full line may be followed by more, also after an escaped line end.
-        let may_go_on = digits.len() >= BASE64_KEY_CHARS_MIN || digits.len() <= 1;
-        is_in_key = (is_in_key || begins_key) && may_go_on && matches!(end, "\n" | "\r" | "\\" | " ");
+        let may_continue = digits.len() >= BASE64_KEY_CHARS_MIN || digits.len() <= 1;
+        is_in_key = (is_in_key || begins_key) && may_continue && matches!(end, "\n" | "\r" | "\\" | " ");
         [shown, if is_in_key { "" } else { end }].concat()
     });
     runs.collect()

@@ -17,7 +17,7 @@ const SENT_BEFORE: usize = 40 << 20;
 const IN_VAIN: usize = 25 << 20;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_that_is_cut_off_goes_on_where_it_was() {
+async fn a_snapshot_that_is_cut_off_resumes_where_it_was() {
     let switches = Switches::default();
     let launcher = Launcher::new(4).joining(3).behind(&switches);
     let mut nodes = launcher.found().await;

@@ -139,7 +139,7 @@ impl Run {
         }
         if self.wait_until_all_serve("the start").await {
             let invariants = Invariants::new(self.cluster.clone(), self.verdict.clone());
-            let looking = tokio::spawn(invariants.clone().watch());
+            let checking = tokio::spawn(invariants.clone().watch());
             let enough = CancellationToken::new();
             let (mut watchers, seen) = self.watchers(&enough);
             let began = self.term().await;
@@ -157,7 +157,7 @@ impl Run {
             }
             enough.cancel();
             while watchers.join_next().await.is_some() {}
-            looking.abort();
+            checking.abort();
             invariants.check(true).await;
         }
         let history = std::mem::take(&mut *self.history.lock());

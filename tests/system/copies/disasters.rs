@@ -105,7 +105,7 @@ async fn a_clean_stop_completes_the_archive_and_empty_disks_keep_off_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_standby_keeps_its_data_when_the_primary_goes_on_from_an_older_disk() {
+async fn a_standby_keeps_its_data_when_the_primary_continues_from_an_older_disk() {
     // Whether the standby sees the primary before the compaction, and the keys that the primary writes until then.
     for (has_seen_it, keys) in [(true, "xxxx"), (false, "xyz"), (false, "xxx"), (false, "xyzzz")] {
         let world = World::without_s3();

@@ -52,7 +52,7 @@ pub(super) async fn run(
     let disks: Vec<_> = victims.iter().map(|at| rig.disks[*at].clone()).collect();
     let first = run_with_fault(&disks, point, tail.unwrap_or(TAIL), phase.run(rig)).await?;
     if point.fault != Fault::Kill && phase != Phase::Stop {
-        go_on(rig)
+        check_after_error(rig)
             .await
             .map_err(|error| format!("without a restart, {error}"))?;
     }
@@ -105,7 +105,7 @@ async fn run_with_fault(
 
 /// After an error, a node may exit. If none does, they must work again, and what they acknowledge must last although the log
 /// is purged.
-async fn go_on(rig: &mut Rig) -> Verdict {
+async fn check_after_error(rig: &mut Rig) -> Verdict {
     if rig.cluster.running() != rig.all() {
         return Ok(());
     }

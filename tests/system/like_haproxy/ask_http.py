@@ -11,7 +11,7 @@ import h2.connection
 import h2.events
 import h2.exceptions
 
-PATIENCE = 60
+TIMEOUT_SECONDS = 60
 HOST = "Host: shop.example:8080"
 CHUNKED = "Transfer-Encoding: chunked"
 CHUNKS = b"3\r\none\r\n3;note=1\r\ntwo\r\n0\r\n"
@@ -21,7 +21,7 @@ UNCOMPARED = {"date", "connection", "keep-alive", "content-length", "transfer-en
 
 
 def connect():
-    return socket.create_connection(("127.0.0.1", int(sys.argv[1])), PATIENCE)
+    return socket.create_connection(("127.0.0.1", int(sys.argv[1])), TIMEOUT_SECONDS)
 
 
 def message(line, *headers, body=b"", version="1.1"):

@@ -10,12 +10,12 @@ from pathlib import Path
 
 import grpc
 
-PATIENCE = 60
+TIMEOUT_SECONDS = 60
 channel = grpc.insecure_channel(f"127.0.0.1:{sys.argv[1]}", [("grpc.enable_http_proxy", 0), ("grpc.enable_retries", 0)])
 
 
 def unary(method, request=b"", **options):
-    return channel.unary_unary(f"/test.Peer/{method}").with_call(request, timeout=PATIENCE, **options)
+    return channel.unary_unary(f"/test.Peer/{method}").with_call(request, timeout=TIMEOUT_SECONDS, **options)
 
 
 def metadata():
@@ -26,7 +26,7 @@ def metadata():
 def server_stream():
     numbers = []
     try:
-        numbers.extend(channel.unary_stream("/test.Peer/Count")(b"1000", timeout=PATIENCE))
+        numbers.extend(channel.unary_stream("/test.Peer/Count")(b"1000", timeout=TIMEOUT_SECONDS))
     except grpc.RpcError as error:
         return [len(numbers), error.code().name, error.details()]
 
@@ -34,7 +34,7 @@ def server_stream():
 def conversation():
     """Each message is only sent after the response to the one before it."""
     words = queue.Queue()
-    responses = channel.stream_stream("/test.Peer/Upper")(iter(words.get, None), timeout=PATIENCE)
+    responses = channel.stream_stream("/test.Peer/Upper")(iter(words.get, None), timeout=TIMEOUT_SECONDS)
     heard = []
     for word in b"one", b"two", b"three":
         words.put(word)
@@ -49,7 +49,7 @@ def cancellation():
         call = channel.unary_stream("/test.Peer/Hang")(str(sign).encode())
         next(call)
         call.cancel()
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         while not sign.exists() and time.monotonic() < deadline:
             time.sleep(0.01)
         return sign.exists()
@@ -73,7 +73,7 @@ CALLS = {
     "an error": lambda: unary("Fail"),
     "an unknown method": lambda: unary("Missing"),
     "a stream from the server": server_stream,
-    "a stream from the client": lambda: len(channel.stream_unary("/test.Peer/Join")(iter([b"x" * 1000] * 500), timeout=PATIENCE)),
+    "a stream from the client": lambda: len(channel.stream_unary("/test.Peer/Join")(iter([b"x" * 1000] * 500), timeout=TIMEOUT_SECONDS)),
     "a conversation": conversation,
     "a cancellation reaches the server": cancellation,
 }

@@ -6,13 +6,13 @@ import sys
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 from websockets.sync.client import connect
 
-PATIENCE = 60
+TIMEOUT_SECONDS = 60
 
 
 def outcome(use, path="chat", **options):
     try:
-        with connect(f"ws://127.0.0.1:{sys.argv[1]}/app/{path}", proxy=None, open_timeout=PATIENCE, max_size=None, **options) as socket:
-            return [socket.recv(PATIENCE), use(socket)]
+        with connect(f"ws://127.0.0.1:{sys.argv[1]}/app/{path}", proxy=None, open_timeout=TIMEOUT_SECONDS, max_size=None, **options) as socket:
+            return [socket.recv(TIMEOUT_SECONDS), use(socket)]
     except InvalidStatus as error:
         return error.response.status_code
     except ConnectionClosed as error:
@@ -24,7 +24,7 @@ def echoes(*messages):
         echoed = []
         for message in messages:
             socket.send(message)
-            echoed.append(socket.recv(PATIENCE) == message)
+            echoed.append(socket.recv(TIMEOUT_SECONDS) == message)
         return echoed
 
     return use
@@ -35,7 +35,7 @@ USES = {
     "a large message": outcome(echoes(bytes(range(256)) * 12_000), compression=None),
     "compression": outcome(lambda socket: socket.response.headers.get("sec-websocket-extensions")),
     "a subprotocol": outcome(lambda socket: socket.subprotocol, subprotocols=["one", "two"]),
-    "a ping": outcome(lambda socket: socket.ping().wait(PATIENCE)),
+    "a ping": outcome(lambda socket: socket.ping().wait(TIMEOUT_SECONDS)),
     "the server closes": outcome(echoes("bye")),
     "the server refuses": outcome(echoes(), path="refused"),
 }

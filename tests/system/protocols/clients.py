@@ -12,19 +12,19 @@ from websockets.exceptions import InvalidStatus
 from websockets.sync.client import connect
 
 WEB, NODES, STATS = sys.argv[1:]
-PATIENCE = 60
+TIMEOUT_SECONDS = 60
 channel = grpc.insecure_channel(WEB, [("grpc.enable_http_proxy", 0), ("grpc.enable_retries", 0)])
 
 
 def ask(path, method="GET", body=None, headers=None, address=WEB):
-    with contextlib.closing(http.client.HTTPConnection(address, timeout=PATIENCE)) as connection:
+    with contextlib.closing(http.client.HTTPConnection(address, timeout=TIMEOUT_SECONDS)) as connection:
         connection.request(method, path, body, headers or {})
         response = connection.getresponse()
         return response.status, response.read()
 
 
 def socket(url):
-    return connect(url, proxy=None, open_timeout=PATIENCE)
+    return connect(url, proxy=None, open_timeout=TIMEOUT_SECONDS)
 
 
 def failure(call):
@@ -42,7 +42,7 @@ def metric(name):
 
 
 def until(name, value):
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while (found := metric(name)) != value:
         assert time.monotonic() < deadline, (name, found)
         time.sleep(0.05)
@@ -72,22 +72,22 @@ def a_response_that_breaks_off_does_not_look_complete():
 
 def the_response_timeout_applies_to_http2_but_not_to_grpc():
     assert ask("/slow/late", "POST")[0] == 504
-    assert list(channel.stream_stream("/test.Rpc/Echo")(iter([b"wait"]), timeout=PATIENCE)) == [b"wait"]
+    assert list(channel.stream_stream("/test.Rpc/Echo")(iter([b"wait"]), timeout=TIMEOUT_SECONDS)) == [b"wait"]
 
 
 def calls_of_one_connection_are_balanced_and_survive_goaway():
     served, end = collections.Counter(), time.monotonic() + 2.5
     while time.monotonic() < end or served.total() < 20:
-        served[channel.unary_unary("/test.Rpc/Who")(b"", timeout=PATIENCE)] += 1
+        served[channel.unary_unary("/test.Rpc/Who")(b"", timeout=TIMEOUT_SECONDS)] += 1
     assert len(served) == 2 and min(served.values()) > served.total() / 3, served
 
 
 def paused_streams_delay_no_others():
-    paused = [channel.unary_stream("/test.Rpc/Flood")(b"", timeout=PATIENCE) for _ in range(20)]
+    paused = [channel.unary_stream("/test.Rpc/Flood")(b"", timeout=TIMEOUT_SECONDS) for _ in range(20)]
     for stream in paused:
         next(stream)
     messages = [bytes([number]) * 200_000 for number in range(10)]
-    assert list(channel.stream_stream("/test.Rpc/Echo")(iter(messages), timeout=PATIENCE)) == messages
+    assert list(channel.stream_stream("/test.Rpc/Echo")(iter(messages), timeout=TIMEOUT_SECONDS)) == messages
     for stream in paused:
         stream.cancel()
 
@@ -99,7 +99,7 @@ def a_deadline_is_reported_as_such():
 
 
 def a_call_to_a_plain_service_is_told_the_cause():
-    error = failure(lambda: channel.unary_unary("/plain/Who")(b"", timeout=PATIENCE))
+    error = failure(lambda: channel.unary_unary("/plain/Who")(b"", timeout=TIMEOUT_SECONDS))
     assert error.code() == grpc.StatusCode.UNIMPLEMENTED and "protocol grpc" in error.details(), error
 
 
@@ -113,17 +113,17 @@ def websockets_count_towards_the_share_of_their_client():
             assert error.response.status_code == 503
         for number, chat in enumerate(sockets):
             chat.send(str(number))
-            assert chat.recv(PATIENCE) == str(number)
+            assert chat.recv(TIMEOUT_SECONDS) == str(number)
 
 
 def the_gateway_of_the_nodes_accepts_websockets():
     with socket(f"ws://{NODES}/v3/watch") as watch:
         watch.send(json.dumps({"create_request": {"key": "YQ=="}}))
-        assert json.loads(watch.recv(PATIENCE))["result"]["created"]
+        assert json.loads(watch.recv(TIMEOUT_SECONDS))["result"]["created"]
 
 
 def a_stream_whose_service_dies_ends_with_a_status():
-    error = failure(lambda: list(channel.stream_stream("/test.Rpc/Echo")(iter([b"die"]), timeout=PATIENCE)))
+    error = failure(lambda: list(channel.stream_stream("/test.Rpc/Echo")(iter([b"die"]), timeout=TIMEOUT_SECONDS)))
     assert error.code() == grpc.StatusCode.UNAVAILABLE and "may have been executed" in error.details(), error
 
 

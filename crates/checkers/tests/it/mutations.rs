@@ -167,7 +167,7 @@ fn an_event_from_before_the_start() {
 }
 
 #[test]
-fn a_watch_that_does_not_go_on_where_it_was() {
+fn a_watch_that_does_not_resume_where_it_was() {
     found("resumable", |history, _| {
         let mut parts = history
             .iter_mut()

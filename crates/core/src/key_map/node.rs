@@ -178,7 +178,7 @@ impl<V, S: Summary<V>> Node<V, S> {
         enter: &impl Fn(&S) -> bool,
         visit: &mut impl FnMut(KeyParts<'_>, &mut V) -> bool,
     ) -> bool {
-        let goes_on = match &mut self.entries {
+        let is_complete = match &mut self.entries {
             Entries::Leaf(page) => page.places(range).all(|place| {
                 let (key, value) = page.entry_mut(place);
                 visit(key, value)
@@ -191,7 +191,7 @@ impl<V, S: Summary<V>> Node<V, S> {
             }
         };
         self.summary.tighten(&self.entries.summary());
-        goes_on
+        is_complete
     }
 
     /// Counts from `first` up to `end`. A bound is `None` if it is outside of this node.

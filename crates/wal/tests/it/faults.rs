@@ -21,7 +21,7 @@ fn open(disk: &SimDisk, options: Options) -> Wal {
 }
 
 #[test]
-fn a_full_disk_loses_nothing_and_goes_on_when_there_is_room() {
+fn a_full_disk_loses_nothing_and_continues_when_there_is_space() {
     for copy_on_write in [false, true] {
         let disk = SimDisk::new();
         let mut run = Run::new(open(&disk, driven(SEGMENT_BYTES)), Model::default(), 3);

@@ -152,7 +152,7 @@ fn a_segment_in_which_an_entry_imitates_a_record_is_not_recycled() {
 }
 
 #[test]
-fn spares_give_way_if_overwriting_needs_space() {
+fn spares_are_deleted_if_overwriting_needs_space() {
     let disk = SimDisk::new();
     let (wal, _) = open(&disk);
     append(&wal, 100);

@@ -172,7 +172,7 @@ async fn every_checkout_succeeds(shop: &Shop, customer: &Customer) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_others_go_on_without_a_service() {
+async fn the_others_continue_without_a_service() {
     let shop = Shop::open().await;
     let ada = shop.customer("ada").await;
     every_checkout_succeeds(&shop, &ada).await;

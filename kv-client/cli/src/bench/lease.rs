@@ -43,7 +43,7 @@ struct Shared {
 
 impl Shared {
     /// Whether another one of `total` operations is to begin.
-    fn goes_on(&self, total: u64) -> bool {
+    fn claim_next(&self, total: u64) -> bool {
         self.next.fetch_add(1, Ordering::Relaxed) < total && !self.is_interrupted.load(Ordering::Relaxed)
     }
 }
@@ -153,7 +153,7 @@ fn taken(workers: &mut [Worker]) -> Latencies {
 
 impl Worker {
     async fn grant(mut self) -> Worker {
-        while self.shared.goes_on(self.shared.grants) {
+        while self.shared.claim_next(self.shared.grants) {
             let request = LeaseGrantRequest {
                 ttl: self.shared.ttl_s,
                 id: 0,
@@ -191,7 +191,7 @@ impl Worker {
             }
         };
         let mut number = 0;
-        while self.shared.goes_on(self.shared.renewals) {
+        while self.shared.claim_next(self.shared.renewals) {
             if number > 0 {
                 let id = self.ids[number % self.ids.len()];
                 started = Instant::now();

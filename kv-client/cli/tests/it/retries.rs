@@ -101,7 +101,7 @@ async fn a_write_that_times_out_is_not_sent_again() {
 }
 
 #[tokio::test]
-async fn a_write_goes_on_where_a_connection_is_refused() {
+async fn a_write_is_retried_where_a_connection_is_refused() {
     let (_socket, refusing) = refusing();
     let good = Scripted::start([]).await;
     let client = client([refusing, good.endpoint()]);
@@ -112,7 +112,7 @@ async fn a_write_goes_on_where_a_connection_is_refused() {
 }
 
 #[tokio::test]
-async fn a_write_goes_on_where_the_answer_excludes_its_execution() {
+async fn a_write_is_retried_where_the_answer_excludes_its_execution() {
     for answer in [
         NO_LEADER,
         Step::Fail(Code::FailedPrecondition, "etcdserver: not leader"),
@@ -152,7 +152,7 @@ async fn without_a_leader_the_error_is_no_quorum() {
 const SLOW_REFUSAL: Step = Step::Unled(Duration::from_secs(REQUEST.as_secs() / 2));
 
 #[tokio::test(start_paused = true)]
-async fn a_write_goes_on_after_a_slow_refusal() {
+async fn a_write_is_retried_after_a_slow_refusal() {
     let cut_off = Scripted::start([SLOW_REFUSAL]).await;
     let good = Scripted::start([]).await;
     put(&client_in_memory([&cut_off, &good])).await.unwrap();

@@ -293,7 +293,7 @@ proptest! {
 }
 
 #[tokio::test]
-async fn goes_on_at_another_endpoint() {
+async fn resumes_at_another_endpoint() {
     let history = history(&[1, 2, 1]);
     let life = Life {
         revisions: 1,
@@ -310,7 +310,7 @@ async fn goes_on_at_another_endpoint() {
 }
 
 #[tokio::test]
-async fn progress_moves_the_place_to_go_on_from() {
+async fn progress_moves_the_resume_revision() {
     let progress = WatchResponse {
         header: header(40),
         ..Default::default()

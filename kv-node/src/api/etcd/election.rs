@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 
 use super::{
     convert,
-    lock_queue::{LockQueue, QueueEntry, created, give_up, goes_on, in_service, run},
+    lock_queue::{LockQueue, QueueEntry, created, give_up, in_service, is_still_subscribed, run},
 };
 use crate::{
     api::{
@@ -143,7 +143,7 @@ impl Observer {
         loop {
             // This node has already applied the changes that it is notified of. Only the first read needs a quorum.
             if let Some(change) = &mut self.change
-                && !goes_on(change.next().await)?
+                && !is_still_subscribed(change.next().await)?
             {
                 self.change = None;
             }

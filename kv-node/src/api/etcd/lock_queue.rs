@@ -195,7 +195,7 @@ impl LockQueue {
                     change = theirs.next() => change,
                     change = own.next() => change,
                 };
-                if !goes_on(change)? {
+                if !is_still_subscribed(change)? {
                     break;
                 }
             }
@@ -224,7 +224,7 @@ fn follow(session: &Session, key: Bytes, range_end: Bytes, revision: i64) -> Res
 
 /// Whether the subscription continues. It ends when changes have been compacted. That is not an error, because
 /// callers read the current state after every change anyway.
-pub(super) fn goes_on<T>(change: Result<T, SubscriptionError>) -> Result<bool, ApiError> {
+pub(super) fn is_still_subscribed<T>(change: Result<T, SubscriptionError>) -> Result<bool, ApiError> {
     match change {
         Ok(_) => Ok(true),
         Err(SubscriptionError::Compacted(_)) => Ok(false),

@@ -221,12 +221,12 @@ impl Driver<'_> {
                     () = leader.node.until_source(|source| source.is_some()) => {}
                 }
             }
-            (Action::Follow { look_again }, Some(replicator)) => {
-                if *look_again {
+            (Action::Follow { recheck_timeline }, Some(replicator)) => {
+                if *recheck_timeline {
                     self.status.lock().promotion_error = None;
                 }
                 return self
-                    .follow(replicator, *look_again)
+                    .follow(replicator, *recheck_timeline)
                     .await
                     .map(|heard| Some(Event::Followed(heard)));
             }
@@ -264,11 +264,11 @@ impl Driver<'_> {
     async fn follow(
         &self,
         replicator: &mut Replicator<'_>,
-        look_again: bool,
+        recheck_timeline: bool,
     ) -> Result<SourceStatus, ReplicationError> {
         let node = self.leader.node;
         let began = (Instant::now(), node.unix_ms());
-        let heard = replicator.step(look_again).await?;
+        let heard = replicator.step(recheck_timeline).await?;
         let mut status = self.status.lock();
         status.source_revision = heard.revision.or(status.source_revision);
         status.forced_because = None;

@@ -70,7 +70,7 @@ impl<'a> Replicator<'a> {
     }
 
     /// Copies the next changes.
-    pub(super) async fn step(&mut self, look_again: bool) -> Result<SourceStatus, ReplicationError> {
+    pub(super) async fn step(&mut self, recheck_timeline: bool) -> Result<SourceStatus, ReplicationError> {
         // Only a successful step puts the cursor back. A cancelled one may have read changes without applying them.
         let mut cursor = std::mem::take(&mut self.cursor);
         self.has_replaced = false;
@@ -81,7 +81,7 @@ impl<'a> Replicator<'a> {
             return self.identify().await.map(|()| SourceStatus::default());
         };
         // The successor of a fenced cluster is about to begin a timeline.
-        let expects_timeline = look_again || matches!(role, Role::Fenced { .. });
+        let expects_timeline = recheck_timeline || matches!(role, Role::Fenced { .. });
         planted!("promotion-misses-new-timeline" => let expects_timeline = false);
         if expects_timeline {
             cursor.expect_timeline();

@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn only_growth_that_goes_on_counts() {
+    fn only_growth_that_continues_counts() {
         let growth = |seconds, count: fn(u64) -> u64| {
             let (trend, now) = trend(seconds, count);
             let growth = trend.growth(&now);

@@ -121,8 +121,8 @@ impl Wire {
             Via::Grpc => {
                 let requests: Vec<_> = requests.iter().map(|request| read(method, request)).collect();
                 let (open, end) = oneshot::channel();
-                let goes_on = end.into_stream().filter_map(async |_| None);
-                let requests = stream::iter(requests).chain(goes_on).boxed();
+                let kept_open = end.into_stream().filter_map(async |_| None);
+                let requests = stream::iter(requests).chain(kept_open).boxed();
                 // Use a separate connection, because h2 0.4.20 closes connections on which many streams were dropped.
                 let channel = self.endpoint.connect_lazy();
                 let answers = self.call(channel, method, requests, None).await.unwrap();

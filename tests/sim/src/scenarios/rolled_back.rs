@@ -23,7 +23,7 @@ async fn roll_back(cluster: &Cluster, nodes: &mut Vec<Up>) -> u64 {
 }
 
 #[test]
-fn a_member_of_a_static_list_exits_with_the_cure_and_does_so_again_without_witnesses() {
+fn a_member_of_a_static_list_exits_with_the_cure_and_does_so_again_without_its_peers() {
     simulate(async |world| {
         let cluster = Cluster::new(world, 3, 3);
         let mut nodes = cluster.found().await;

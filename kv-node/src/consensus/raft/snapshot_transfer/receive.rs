@@ -68,8 +68,8 @@ impl Arrival {
     ) -> Result<PreparedSnapshot, Status> {
         let first = next(&mut frames).await?.ok_or_else(|| refused("it is empty"))?;
         let number = kv_store::chunk_number(&first.payload).map_err(refused)?;
-        let goes_on = |install: &Install| number > 0 && install.progress().chunks == number;
-        let install = if self.begun(&header).is_some_and(goes_on)
+        let can_resume = |install: &Install| number > 0 && install.progress().chunks == number;
+        let install = if self.begun(&header).is_some_and(can_resume)
             && let Some(parked) = self.0.take()
         {
             tracing::info!(chunks = number, "resuming a snapshot transfer");

@@ -65,9 +65,9 @@ pub(super) enum Action {
     BecomeStandby,
     /// As the primary: makes sure that the other cluster accepts no writes.
     Guard,
-    /// Copies the next changes. With `look_again`, first checks whether the source has begun a new timeline.
+    /// Copies the next changes. With `recheck_timeline`, first checks whether the source has begun a new timeline.
     Follow {
-        look_again: bool,
+        recheck_timeline: bool,
     },
     /// Asks the primary to stop its writes.
     Fence {
@@ -167,7 +167,9 @@ impl Failover {
             (Role::Primary, _) if view.is_unused => Action::BecomeStandby,
             (Role::Primary, _) => Action::Guard,
             _ if view.is_forcing => Action::FinishForcing,
-            (_, None) if may_follow => Action::Follow { look_again: false },
+            (_, None) if may_follow => Action::Follow {
+                recheck_timeline: false,
+            },
             (_, None) => Action::Wait,
             (_, Some(Promotion::Planned(_))) if view.is_migrating => Action::Wait,
             (_, Some(promotion)) if !may_follow => {
@@ -242,13 +244,15 @@ impl Attempt {
     fn action(&self, view: &View) -> Action {
         match &self.stage {
             Stage::Starting => {
-                let look_again = true;
-                planted!("promotion-misses-new-timeline" => let look_again = false);
-                Action::Follow { look_again }
+                let recheck_timeline = true;
+                planted!("promotion-misses-new-timeline" => let recheck_timeline = false);
+                Action::Follow { recheck_timeline }
             }
-            Stage::CatchingUp { .. } => Action::Follow { look_again: false },
+            Stage::CatchingUp { .. } => Action::Follow {
+                recheck_timeline: false,
+            },
             Stage::Draining { target } => Action::Follow {
-                look_again: target.is_none(),
+                recheck_timeline: target.is_none(),
             },
             Stage::Fencing => Action::Fence { token: self.token },
             Stage::Withdrawing(_) => Action::Withdraw,
