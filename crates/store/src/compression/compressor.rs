@@ -79,22 +79,33 @@ impl Compressor {
     /// The form in which to store records.
     pub(crate) fn compress_records(&mut self, plain: &[u8]) -> (Coding, Bytes) {
         if plain.len() >= INPUT_BYTES_MIN {
-            if self.failures == 0 || plain.len() <= DICTIONARY_BYTES_MAX {
-                // A small input that does not shrink alone may do so with a dictionary. For a large one, training would be wasted.
+            let compressed = self.compress_or_skip(plain);
+            // A small input that does not shrink alone may do so with a dictionary. For a large one, training would be wasted.
+            if compressed.is_some() || plain.len() <= DICTIONARY_BYTES_MAX {
                 self.training.note(plain);
             }
-            if let Some(skipping) = self.skipping.checked_sub(1) {
-                self.skipping = skipping;
-            } else if let Some(compressed) = self.try_compress(plain, true) {
-                self.failures = 0;
+            if let Some(compressed) = compressed {
                 return compressed;
-            } else {
-                self.failures = self.failures.saturating_add(1);
-                let beyond = self.failures.checked_sub(FAILURES_TOLERATED);
-                self.skipping = beyond.map_or(0, |beyond| 1 << beyond.min(SKIP_SHIFT_MAX));
             }
         }
         (Coding::Plain, Bytes::copy_from_slice(plain))
+    }
+
+    /// `None` if the input does not shrink, or is skipped because many before it did not.
+    fn compress_or_skip(&mut self, plain: &[u8]) -> Option<(Coding, Bytes)> {
+        if let Some(skipping) = self.skipping.checked_sub(1) {
+            self.skipping = skipping;
+            return None;
+        }
+        let compressed = self.try_compress(plain, true);
+        if compressed.is_some() {
+            self.failures = 0;
+        } else {
+            self.failures = self.failures.saturating_add(1);
+            let beyond = self.failures.checked_sub(FAILURES_TOLERATED);
+            self.skipping = beyond.map_or(0, |beyond| 1 << beyond.min(SKIP_SHIFT_MAX));
+        }
+        compressed
     }
 
     /// Like [`Compressor::compress_records`], for records that have shrunk before. They are never skipped.
@@ -269,6 +280,17 @@ mod tests {
         let large = noise(1, 2 * DICTIONARY_BYTES_MAX);
         feed(&mut compressor, &engine, std::iter::repeat_n(large, 100));
         assert_eq!(compressor.dictionaries.numbers().len(), 0);
+    }
+
+    #[test]
+    fn large_inputs_that_shrink_yield_a_dictionary_even_between_others() {
+        let engine = MemEngine::default();
+        let mut compressor = Compressor::new(Arc::default(), 16 * DICTIONARY_BYTES_MAX);
+        let bytes = 2 * DICTIONARY_BYTES_MAX;
+        let compressible = noise(0, bytes / 8).repeat(8);
+        let alternating = (1..100).flat_map(|seed| [noise(seed, bytes), compressible.clone()]);
+        feed(&mut compressor, &engine, alternating);
+        assert_eq!(compressor.dictionaries.numbers().len(), 1);
     }
 
     #[test]
