@@ -86,7 +86,7 @@ class MeasuredCluster(Cluster):
             words += ["--keepalives", str(ENDLESS)]
         elif not has_total:
             words += ["--duration", f"{seconds}s"]
-        flags = self._flags_of(self._current_leader()) if at_leader else self.client_flags()
+        flags = self._flags_of(self.leader()) if at_leader else self.client_flags()
         with in_background([str(self._client), "bench", *words, *flags, *self._login]) as running:
             if words[0] == "kube":
                 running.skip_phase()
@@ -105,13 +105,11 @@ class MeasuredCluster(Cluster):
         switches = sum(count - switches_before.get(thread, 0) for thread, count in switches_after.items())
         return row | {"cpu_us": cpu_seconds_used * 1e6 / operations, "switches": switches / operations}
 
-    def _current_leader(self) -> Node:
-        """Asks through the command line, because `leader` does not log in. etcd reports its status only to the root role."""
+    def leads(self, node: Node) -> bool:
+        """Asks through the command line, which can log in. etcd reports its status only to the root role."""
         login = ["--user=root:root"] if self._login else []
-        for report in json.loads(output_of([self._client, "endpoint", "status", "-w", "json", *self.client_flags(), *login])):
-            if report["Status"].get("leader") == report["Status"]["header"]["member_id"]:
-                return next(node for node in self.nodes if node.client_url == report["Endpoint"])
-        raise Failure("the cluster has no leader")
+        (report,) = json.loads(output_of([self._client, "endpoint", "status", "-w", "json", *self._flags_of(node), *login]))
+        return bool(report["Status"].get("leader") == report["Status"]["header"]["member_id"])
 
     @staticmethod
     def _flags_of(node: Node) -> list[str]:

@@ -78,8 +78,11 @@ class Cluster:
 
         return self.processes.poll(what, ask, is_final, self.ready_poll_seconds, self.start_seconds_max, logs)
 
+    def leads(self, node: Node) -> bool:
+        return node.is_leader()
+
     def leader(self) -> Node:
-        return self.poll("there is one leader", lambda: list(filter(Node.is_leader, self.nodes)), lambda leaders: len(leaders) == 1)[0]
+        return self.poll("there is one leader", lambda: list(filter(self.leads, self.nodes)), lambda leaders: len(leaders) == 1)[0]
 
     def other_than(self, node: Node) -> Node:
         return next(other for other in self.nodes if other is not node)

@@ -192,7 +192,7 @@ class Processes:
         deadline = time.monotonic() + seconds_max
         while not is_final(answer := ask()):
             if time.monotonic() > deadline:
-                raise Stuck(f"waited {seconds_max} s in vain until {what}{explain(answer)}")
+                raise Stuck(f"timed out after {seconds_max} s waiting until {what}{explain(answer)}")
             self.sleep(poll_seconds)
         return answer
 
