@@ -100,7 +100,7 @@ impl Loans {
 
     /// Reserves a copy and stores the loan, unless the user already has this book.
     async fn begin(&self, new: Loan) -> Result<Loan, Problem> {
-        // A trial run, so that no copy is reserved in vain.
+        // A trial run, so that no copy is reserved needlessly.
         let read = self.loans.get(&new.user_id).await?;
         let loan = admit(&mut read.map(|read| read.value).unwrap_or_default(), &new)?;
         if loan != new {

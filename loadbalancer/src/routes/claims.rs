@@ -89,7 +89,7 @@ impl Claims {
         })
     }
 
-    /// The announcements that claim a path in vain, by service, and the reason.
+    /// The announcements whose claim of a path is rejected, by service, and the reason.
     pub(super) fn refused(
         &self,
         path: &Path,
