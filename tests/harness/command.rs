@@ -5,9 +5,9 @@
 //! ```
 
 use std::fmt;
-use std::io;
+use std::io::{self, Read};
 use std::path::Path;
-use std::process::{Command, ExitStatus, Output};
+use std::process::{Command, ExitStatus, Output, Stdio};
 
 /// The path of the binary under test.
 pub(crate) const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
@@ -35,6 +35,9 @@ pub(crate) trait Execute {
     /// Blocks until the command has exited. Panics if it cannot be started.
     fn run(&mut self) -> Finished;
 
+    /// Like [`Execute::run`], with `input` in a pipe. The command need not read all of it, so it may be endless.
+    fn run_with_input(&mut self, input: impl Read + Send) -> Finished;
+
     /// Like [`Execute::run`], but lets other futures make progress. The command cannot be used again afterwards.
     async fn run_async(&mut self) -> Finished;
 
@@ -45,6 +48,20 @@ pub(crate) trait Execute {
 impl Execute for Command {
     fn run(&mut self) -> Finished {
         let output = self.output();
+        Finished::new(self, output)
+    }
+
+    fn run_with_input(&mut self, mut input: impl Read + Send) -> Finished {
+        self.stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        let output = self.spawn().and_then(|mut child| {
+            let mut stdin = child.stdin.take().unwrap();
+            std::thread::scope(|scope| {
+                scope.spawn(move || io::copy(&mut input, &mut stdin));
+                child.wait_with_output()
+            })
+        });
         Finished::new(self, output)
     }
 
@@ -86,6 +103,13 @@ impl Finished {
     pub(crate) fn assert_success(self) -> String {
         assert!(self.status.success(), "{self:?}");
         String::from_utf8(self.stdout).unwrap()
+    }
+
+    /// Panics unless the command exited with `code`, and its standard error contains `cause`.
+    #[track_caller]
+    pub(crate) fn assert_failure(&self, code: i32, cause: &str) {
+        let is_expected = self.status.code() == Some(code) && self.stderr_text().contains(cause);
+        assert!(is_expected, "expected exit code {code} and {cause:?}: {self:?}");
     }
 
     /// The standard output if the command succeeded, and otherwise the standard error.

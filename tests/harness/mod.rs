@@ -20,7 +20,7 @@ mod peers;
 mod process;
 pub(crate) mod programs;
 mod system;
-mod wait;
+pub(crate) mod wait;
 
 pub(crate) use attacker::{Attacker, framed};
 pub(crate) use browser::{Browser, Listener, Outcome};
@@ -34,7 +34,7 @@ pub(crate) use load::Load;
 pub(crate) use peers::peers;
 pub(crate) use process::{Process, runtime_threads};
 pub(crate) use system::System;
-pub(crate) use wait::{DEADLINE, eventually, eventually_within};
+pub(crate) use wait::{DEADLINE, Wait, eventually, eventually_within};
 
 /// Reserves consecutive ports for the servers of this test, and returns the first one.
 pub(crate) fn free_ports(count: u16) -> u16 {

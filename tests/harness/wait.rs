@@ -21,14 +21,45 @@ pub(crate) async fn eventually_within<T, F>(what: &str, within: Duration, mut at
 where
     F: Future<Output = Result<T, String>>,
 {
-    let started = Instant::now();
+    let wait = Wait::new(what, within);
     loop {
         match attempt().await {
             Ok(result) => return result,
-            Err(refusal) if started.elapsed() > within => {
-                panic!("{what}: not within {} s; last error: {refusal}", within.as_secs())
-            }
-            Err(_) => tokio::time::sleep(INTERVAL).await,
+            Err(error) => wait
+                .pause(error)
+                .await
+                .unwrap_or_else(|expired| panic!("{expired}")),
         }
+    }
+}
+
+/// The timing of [`eventually`], for attempts that borrow mutably, and for callers that must not panic.
+pub(crate) struct Wait<'a> {
+    what: &'a str,
+    within: Duration,
+    started: Instant,
+}
+
+impl Wait<'_> {
+    pub(crate) fn new(what: &str, within: Duration) -> Wait<'_> {
+        let started = Instant::now();
+        Wait {
+            what,
+            within,
+            started,
+        }
+    }
+
+    /// Sleeps until the next attempt is due. Fails with `last_error` if the time limit has passed.
+    pub(crate) async fn pause(&self, last_error: String) -> Result<(), String> {
+        if self.started.elapsed() > self.within {
+            let seconds = self.within.as_secs();
+            return Err(format!(
+                "{}: not within {seconds} s; last error: {last_error}",
+                self.what
+            ));
+        }
+        tokio::time::sleep(INTERVAL).await;
+        Ok(())
     }
 }

@@ -15,7 +15,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
-use crate::harness::{Cluster, Launcher, put_request};
+use crate::harness::{Cluster, Launcher, Wait, put_request};
 
 /// Number of changes by default.
 const CHANGES: usize = 8;
@@ -68,14 +68,10 @@ impl Fleet {
 
     /// Waits until the members are exactly the running nodes, all are healthy, and as many as possible are voters.
     async fn at_rest(&mut self) {
-        let started = Instant::now();
+        let wait = Wait::new("the cluster settles", REST_WITHIN);
         while let Err(why) = self.is_at_rest().await {
-            assert!(
-                started.elapsed() < REST_WITHIN,
-                "the cluster did not settle: {why}"
-            );
             self.cluster.check();
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            wait.pause(why).await.unwrap();
         }
     }
 

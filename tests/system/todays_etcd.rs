@@ -1,11 +1,8 @@
 //! The answers, metrics and flags of etcdctl that etcd has added since 3.5. The expected values are those of etcd 3.7.1.
 
-use std::process::Stdio;
-
 use serde_json::{Value, json};
-use tokio::{io::AsyncWriteExt, process::Command};
 
-use crate::harness::{Cluster, Launcher, client_command};
+use crate::harness::{Cluster, Execute, Launcher, client_command};
 
 struct Node {
     url: String,
@@ -23,34 +20,18 @@ impl Node {
     }
 
     /// The output of a command, or its error.
-    async fn run_with(&self, words: &str, input: &str) -> Result<String, String> {
-        let mut child = Command::from(client_command(&self.url, words))
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        child
-            .stdin
-            .take()
-            .unwrap()
-            .write_all(input.as_bytes())
-            .await
-            .unwrap();
-        let output = child.wait_with_output().await.unwrap();
-        if output.status.success() {
-            Ok(String::from_utf8(output.stdout).unwrap())
-        } else {
-            Err(String::from_utf8(output.stderr).unwrap())
-        }
+    fn run_with(&self, words: &str, input: &str) -> Result<String, String> {
+        client_command(&self.url, words)
+            .run_with_input(input.as_bytes())
+            .into_result()
     }
 
-    async fn ok(&self, words: &str) -> String {
-        self.run_with(words, "").await.expect(words)
+    fn ok(&self, words: &str) -> String {
+        self.run_with(words, "").expect(words)
     }
 
-    async fn fails(&self, words: &str, why: &str) {
-        let error = self.run_with(words, "").await.expect_err(words);
+    fn fails(&self, words: &str, why: &str) {
+        let error = self.run_with(words, "").expect_err(words);
         assert!(error.contains(why), "{words}: {error}");
     }
 
@@ -104,12 +85,12 @@ async fn the_version_is_the_same_everywhere() {
 #[tokio::test]
 async fn requests_and_alarms_have_metrics() {
     let node = Node::start(&[]).await;
-    node.ok("put a 1").await;
-    node.fails("put a 1 --lease 77", "lease").await;
+    node.ok("put a 1");
+    node.fails("put a 1 --lease 77", "lease");
     node.post("kv/txn", json!({"success": [{"request_range": {"key": "YQ=="}}]}))
         .await;
-    node.fails("get a --rev 77", "future").await;
-    node.ok("defrag").await;
+    node.fails("get a --rev 77", "future");
+    node.ok("defrag");
     let alarm = |action| json!({"action": action, "memberID": "31", "alarm": "CORRUPT"});
     node.post("maintenance/alarm", alarm("ACTIVATE")).await;
     node.has_metrics(&[
@@ -130,8 +111,8 @@ async fn requests_and_alarms_have_metrics() {
 #[tokio::test]
 async fn watches_have_metrics() {
     let node = Node::start(&[]).await;
-    node.ok("put a 1").await;
-    node.ok("put a 2").await;
+    node.ok("put a 1");
+    node.ok("put a 2");
     let watch = json!({"create_request": {"key": "YQ==", "start_revision": 1}});
     let stream = http().post(format!("{}/v3/watch", node.url)).json(&watch).send();
     let mut stream = stream.await.unwrap();
@@ -151,7 +132,7 @@ async fn watches_have_metrics() {
 async fn get_filters_streams_and_prints_hex() {
     let node = Node::start(&[]).await;
     for words in ["put a 1", "put b 2", "put c 3", "put a 4"] {
-        node.ok(words).await;
+        node.ok(words);
     }
     for (flags, expected) in [
         ("--stream", "4\n2\n3\n"),
@@ -162,33 +143,32 @@ async fn get_filters_streams_and_prints_hex() {
         ("--max-create-rev 2 --hex", "\\x34\n"),
     ] {
         assert_eq!(
-            node.ok(&format!("get a z --print-value-only {flags}")).await,
+            node.ok(&format!("get a z --print-value-only {flags}")),
             expected,
             "{flags}"
         );
     }
-    let txn = node.run_with("txn --hex", "\nget a z --min-mod-rev 5\n").await;
+    let txn = node.run_with("txn --hex", "\nget a z --min-mod-rev 5\n");
     assert_eq!(txn.unwrap(), "SUCCESS\n\n\\x61\n\\x34\n");
-    node.fails("get a --min-mod-rev 3 --max-mod-rev 2", "greater than")
-        .await;
-    node.fails("get a z --stream --sort-by VALUE", "sort").await;
-    assert_eq!(node.ok("del b z --range").await, "2\n");
+    node.fails("get a --min-mod-rev 3 --max-mod-rev 2", "greater than");
+    node.fails("get a z --stream --sort-by VALUE", "sort");
+    assert_eq!(node.ok("del b z --range"), "2\n");
 
-    let members: Value = serde_json::from_str(&node.ok("member list -w json").await).unwrap();
+    let members: Value = serde_json::from_str(&node.ok("member list -w json")).unwrap();
     let id = format!("{:x}", members["members"][0]["ID"].as_u64().unwrap());
-    let json = node.ok("member list --consistency s --hex -w json").await;
+    let json = node.ok("member list --consistency s --hex -w json");
     assert!(
         json.contains(&format!(r#""member_id":"{id}""#)) && json.contains(&format!(r#""ID":"{id}""#)),
         "{json}"
     );
-    let fields = node.ok("member list --hex -w fields").await;
+    let fields = node.ok("member list --hex -w fields");
     assert!(fields.contains(&format!("\n\"ID\" : {id}\n")), "{fields}");
 }
 
 #[tokio::test]
 async fn the_status_of_an_endpoint_has_all_fields() {
     let node = Node::start(&["--quota-backend-bytes=123456789"]).await;
-    let fields = node.ok("endpoint status -w fields").await;
+    let fields = node.ok("endpoint status -w fields");
     let names: Vec<&str> = fields.lines().filter_map(|line| line.split('"').nth(1)).collect();
     assert_eq!(
         names.join(" "),
@@ -207,10 +187,9 @@ async fn a_stream_of_several_pieces_is_merged() {
     let node = Node::start(&[]).await;
     for key in ["a", "b", "c"] {
         node.run_with(&format!("put {key}"), &key.repeat(600_000))
-            .await
             .unwrap();
     }
-    assert!(node.ok("get a z --stream -w json").await == node.ok("get a z -w json").await);
+    assert!(node.ok("get a z --stream -w json") == node.ok("get a z -w json"));
 }
 
 #[tokio::test]
@@ -220,13 +199,11 @@ async fn limits_of_the_client_never_hide_a_write() {
     node.fails(
         &format!("put a {value} --max-request-bytes 100"),
         "--max-request-bytes is 100",
-    )
-    .await;
-    node.fails("get a", "not found").await;
-    node.ok(&format!("put a {value} --max-request-bytes 0")).await;
-    node.fails("get a --max-recv-bytes 100", "raise --max-recv-bytes")
-        .await;
-    let deleted = node.ok("del a --prev-kv --max-recv-bytes 100").await;
+    );
+    node.fails("get a", "not found");
+    node.ok(&format!("put a {value} --max-request-bytes 0"));
+    node.fails("get a --max-recv-bytes 100", "raise --max-recv-bytes");
+    let deleted = node.ok("del a --prev-kv --max-recv-bytes 100");
     assert_eq!(deleted, format!("1\na\n{value}\n"));
 }
 
@@ -234,9 +211,9 @@ async fn limits_of_the_client_never_hide_a_write() {
 async fn a_token_replaces_the_login() {
     let node = Node::start(&["--bcrypt-cost=4"]).await;
     for words in ["user add root:pw", "user grant-role root root", "auth enable"] {
-        node.ok(words).await;
+        node.ok(words);
     }
-    assert!(node.ok("auth status").await.contains("true"));
+    assert!(node.ok("auth status").contains("true"));
     let login = node
         .post("auth/authenticate", json!({"name": "root", "password": "pw"}))
         .await;
@@ -249,8 +226,7 @@ async fn a_token_replaces_the_login() {
         "endpoint health",
         "status",
     ] {
-        node.ok(&format!("{words} {flag}")).await;
+        node.ok(&format!("{words} {flag}"));
     }
-    node.fails("get a --auth-jwt-token wrong", "invalid auth token")
-        .await;
+    node.fails("get a --auth-jwt-token wrong", "invalid auth token");
 }

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use quorate_oracle as oracle;
 
-use crate::harness::{Cluster, Execute, Launcher, quorate};
+use crate::harness::{Cluster, Execute, Launcher, quorate, wait};
 use fixtures::{recorded, unpacked};
 use nodes::{DATA, Nodes, ROOT, peers, run};
 

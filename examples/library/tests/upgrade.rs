@@ -5,7 +5,6 @@
 
 use std::fs::{self, File};
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use chrono::{DateTime, Utc};
 use kv_process::child::{Program, Running, Signal};
@@ -18,11 +17,12 @@ mod demo;
 mod fixtures;
 #[path = "../../../tests/harness/programs.rs"]
 mod programs;
+#[expect(dead_code, reason = "other tests use the rest of it")]
+#[path = "../../../tests/harness/wait.rs"]
+mod wait;
 
 use fixtures::{difference, recorded, unpacked};
-
-/// Timeout for any event on a busy machine.
-const WITHIN: Duration = Duration::from_secs(120);
+use wait::{DEADLINE, Wait};
 
 /// A library that was started by `scripts/example library`.
 struct Library {
@@ -48,19 +48,18 @@ impl Library {
             ..Program::default()
         };
         let log = dir.path().join("script.log");
-        let http = reqwest::Client::builder().no_proxy().timeout(WITHIN);
+        let http = reqwest::Client::builder().no_proxy().timeout(DEADLINE);
         let mut library = Library {
             url: format!("http://127.0.0.1:{}", port + 1),
             http: http.build().unwrap(),
             script: program.start(File::create(&log).unwrap()).unwrap(),
             dir,
         };
-        let started = Instant::now();
+        let wait = Wait::new("the library answers", DEADLINE);
         for path in ["/users", "/books", "/loans/overdue"] {
             while !matches!(library.send("GET", path, Value::Null).await, Ok((200, _))) {
                 assert_eq!(library.script.ended().unwrap(), None, "the library has ended");
-                assert!(started.elapsed() < WITHIN, "{path} is not there");
-                tokio::time::sleep(Duration::from_millis(50)).await;
+                wait.pause(format!("{path} is not there")).await.unwrap();
             }
         }
         library
@@ -69,7 +68,7 @@ impl Library {
     /// Stops the library, and waits until all its processes have ended.
     async fn close(mut self) {
         self.script.signal(Signal::TERM).unwrap();
-        let ended = tokio::time::timeout(WITHIN, self.script.wait()).await;
+        let ended = tokio::time::timeout(DEADLINE, self.script.wait()).await;
         assert!(ended.unwrap().unwrap().success());
     }
 
@@ -139,7 +138,7 @@ async fn knows_what_is_overdue(library: &Library, answers: &[Value]) {
 }
 
 /// Old loans count for the rules, and can be returned.
-async fn goes_on_lending(library: &Library) {
+async fn continues_to_lend(library: &Library) {
     let reader = library.id("user", "name", "Reader 1").await;
     let only = library.id("book", "title", "Beowulf").await;
     let newcomer = json!({"name": "Reader 4"});
@@ -175,7 +174,7 @@ async fn the_data_of_earlier_builds_are_taken_over() {
             assert_eq!(difference(&line["answer"], &answer), None, "{path}");
         }
         knows_what_is_overdue(&library, &answers).await;
-        goes_on_lending(&library).await;
+        continues_to_lend(&library).await;
         library.close().await;
     }
 }

@@ -6,7 +6,7 @@ use tokio::time::{sleep, timeout};
 
 use super::phase::Phase;
 use super::prepared::Bench;
-use super::rig::{POLL, Rig};
+use super::rig::Rig;
 use super::{Outcome, Verdict};
 use crate::harness::{Fault, FaultyDisk, Point};
 
@@ -14,6 +14,8 @@ use crate::harness::{Fault, FaultyDisk, Point};
 const TAIL: Duration = Duration::from_millis(1200);
 /// How long a fault lasts, during which the other members can reach it too. No verdict depends on it.
 const LASTS: Duration = Duration::from_millis(400);
+/// How often a running case checks whether its fault has occurred.
+const POLL: Duration = Duration::from_millis(20);
 
 /// Runs a phase without a fault, and returns all points that it has passed.
 pub(super) async fn points(bench: &mut Bench, phase: Phase) -> Verdict<Vec<Point>> {

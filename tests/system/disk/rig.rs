@@ -1,15 +1,13 @@
 //! A cluster that runs one case after the other. Unlike the rest of the harness, it returns failures, so that a sweep can continue.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kv_client::{Client, Config};
 
 use super::ledger::{Ledger, read_all};
 use super::{Verdict, setting};
-use crate::harness::{Cluster, FaultyDisk, Launcher, QUORATE};
-
-pub(super) const POLL: Duration = Duration::from_millis(20);
+use crate::harness::{Cluster, FaultyDisk, Launcher, QUORATE, Wait};
 
 /// The program under test.
 pub(super) fn binary() -> PathBuf {
@@ -131,15 +129,12 @@ impl Rig {
         what: &str,
         mut attempt: impl AsyncFnMut(&mut Rig) -> Verdict<T>,
     ) -> Verdict<T> {
-        let began = Instant::now();
+        let wait = Wait::new(what, step_timeout());
         loop {
             self.check()?;
             match attempt(self).await {
                 Ok(result) => return Ok(result),
-                Err(error) if began.elapsed() > step_timeout() => {
-                    return Err(format!("waited in vain for {what}: {error}"));
-                }
-                Err(_) => tokio::time::sleep(POLL + began.elapsed() / 10).await,
+                Err(error) => wait.pause(error).await?,
             }
         }
     }

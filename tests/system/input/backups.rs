@@ -63,7 +63,7 @@ fn a_packed_or_piped_backup_gives_the_same_as_the_plain_file() {
     let dir = dir.path();
     for plain in [backup(), legacy_backup()] {
         fs::write(dir.join("backup"), &plain).unwrap();
-        let expected = run(dir, &["snapshot", "status", "backup"], io::empty()).assert_ok();
+        let expected = run(dir, &["snapshot", "status", "backup"], io::empty()).assert_success();
         let (first, second) = plain.split_at(plain.len() / 2);
         for bytes in [
             gzip(&plain),
@@ -75,10 +75,10 @@ fn a_packed_or_piped_backup_gives_the_same_as_the_plain_file() {
             fs::write(dir.join("backup"), &bytes).unwrap();
             for file in ["backup", "/dev/stdin"] {
                 assert_eq!(
-                    run(dir, &["snapshot", "status", file], &*bytes).assert_ok(),
+                    run(dir, &["snapshot", "status", file], &*bytes).assert_success(),
                     expected
                 );
-                run(dir, &["snapshot", "restore", file, "--data-dir=new"], &*bytes).assert_ok();
+                run(dir, &["snapshot", "restore", file, "--data-dir=new"], &*bytes).assert_success();
                 assert_eq!(names(&dir.join("new")), ["restore.quorate"]);
                 assert!(fs::read(dir.join("new/restore.quorate")).unwrap() == plain);
                 fs::remove_dir_all(dir.join("new")).unwrap();
@@ -119,7 +119,7 @@ fn any_other_file_is_named_and_leaves_nothing_behind() {
             &["status", "file"][..],
             &["restore", "file", "--data-dir=new/data"],
         ] {
-            run(dir, &[&["snapshot"], command].concat(), io::empty()).assert_refused(1, cause);
+            run(dir, &[&["snapshot"], command].concat(), io::empty()).assert_failure(1, cause);
             assert_eq!(names(dir), ["file"]);
         }
     }
@@ -142,7 +142,7 @@ fn endless_input_and_bombs_do_not_fill_the_disk() {
     ] {
         for command in ["status", "restore"] {
             let input = beginning.as_slice().chain(io::repeat(0));
-            run(dir, &["snapshot", command, "/dev/stdin"], input).assert_refused(1, cause);
+            run(dir, &["snapshot", command, "/dev/stdin"], input).assert_failure(1, cause);
             assert_eq!(names(dir), [""; 0]);
         }
     }
@@ -154,14 +154,14 @@ fn a_backup_that_does_not_fit_leaves_only_the_mark_of_an_unfinished_restore() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let input = || beginning.as_slice().chain(io::repeat(0));
-    run(dir, &["snapshot", "status", "/dev/stdin"], input()).assert_refused(1, "are free");
+    run(dir, &["snapshot", "status", "/dev/stdin"], input()).assert_failure(1, "are free");
     assert_eq!(names(dir), [""; 0]);
     run(
         dir,
         &["snapshot", "restore", "/dev/stdin", "--data-dir=new"],
         input(),
     )
-    .assert_refused(1, "are free");
+    .assert_failure(1, "are free");
     assert_eq!(names(&dir.join("new")), ["restore.quorate.part"]);
     assert_eq!(fs::read(dir.join("new/restore.quorate.part")).unwrap(), b"");
 }

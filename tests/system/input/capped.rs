@@ -1,35 +1,10 @@
 //! Runs commands of the client under caps on memory and on the size of files, which stand for a small machine.
 
-use std::io::{self, Read};
+use std::io::Read;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::harness::QUORATE;
-
-/// How a command has ended.
-#[derive(Debug)]
-pub(super) struct Ended {
-    /// `None` if a signal has ended it, as each of the caps does.
-    pub(super) code: Option<i32>,
-    pub(super) out: String,
-    pub(super) err: String,
-}
-
-impl Ended {
-    #[track_caller]
-    pub(super) fn assert_ok(self) -> String {
-        assert_eq!(self.code, Some(0), "{self:?}");
-        self.out
-    }
-
-    #[track_caller]
-    pub(super) fn assert_refused(&self, code: i32, cause: &str) {
-        assert!(
-            self.code == Some(code) && self.err.contains(cause),
-            "{cause}: {self:?}"
-        );
-    }
-}
+use crate::harness::{Execute, Finished, QUORATE};
 
 /// `quorate ARGS` in a directory that is also the one for temporary files, with 600 MB of memory and 64 MB for each file.
 pub(super) fn command(dir: &Path, args: &[&str]) -> Command {
@@ -46,18 +21,7 @@ pub(super) fn command(dir: &Path, args: &[&str]) -> Command {
     command
 }
 
-/// Runs a [`command`] to its end. The input may have none.
-pub(super) fn run(dir: &Path, args: &[&str], mut input: impl Read + Send) -> Ended {
-    let mut child = command(dir, args).spawn().unwrap();
-    let mut stdin = child.stdin.take().unwrap();
-    let output = std::thread::scope(|scope| {
-        // The command does not have to read all of it.
-        scope.spawn(move || io::copy(&mut input, &mut stdin));
-        child.wait_with_output().unwrap()
-    });
-    Ended {
-        code: output.status.code(),
-        out: String::from_utf8_lossy(&output.stdout).into_owned(),
-        err: String::from_utf8_lossy(&output.stderr).into_owned(),
-    }
+/// Runs a [`command`] to completion. If it exceeds a cap, a signal ends it.
+pub(super) fn run(dir: &Path, args: &[&str], input: impl Read + Send) -> Finished {
+    command(dir, args).run_with_input(input)
 }

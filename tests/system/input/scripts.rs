@@ -4,8 +4,9 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 
 use tempfile::TempDir;
 
-use super::capped::{self, Ended};
+use super::capped;
 use crate::etcdctl::target::Target;
+use crate::harness::Finished;
 
 /// A node, and commands against it.
 struct Store {
@@ -30,7 +31,7 @@ impl Store {
         ]
     }
 
-    fn run(&self, args: &[&str], input: impl Read + Send) -> Ended {
+    fn run(&self, args: &[&str], input: impl Read + Send) -> Finished {
         let flags = self.flags();
         let flags = flags.each_ref().map(String::as_str);
         capped::run(self.dir.path(), &[&flags, args].concat(), input)
@@ -47,7 +48,7 @@ impl Store {
     /// All keys and values, each on a line. Deletes them.
     fn take(&self) -> String {
         let deleted = self.run(&["del", "", "--prefix", "--prev-kv"], io::empty());
-        deleted.assert_ok().split_once('\n').unwrap().1.to_owned()
+        deleted.assert_success().split_once('\n').unwrap().1.to_owned()
     }
 }
 
@@ -82,14 +83,16 @@ async fn scripts_mean_the_same_however_they_are_saved() {
         "create(`é`) = `0`\n\nput é {\"x\":\"y\"}\nput k O'Brien\ndel a\u{3000}z\n\nput wrong branch\n\n";
     let commands = format!("put a [\"b c\", 1]\n# a comment\ntxn\n{transaction}put z 'the end'\n");
     for (transaction, commands) in as_saved(transaction).iter().zip(as_saved(&commands)) {
-        store.run(&["put", "b", "stays"], io::empty()).assert_ok();
-        store.run(&["txn"], &transaction[..]).assert_ok();
+        store.run(&["put", "b", "stays"], io::empty()).assert_success();
+        store.run(&["txn"], &transaction[..]).assert_success();
         assert_eq!(store.take(), "b\nstays\nk\nO'Brien\né\n{\"x\":\"y\"}\n");
-        store.run(&["repl"], &*commands).assert_ok();
+        store.run(&["repl"], &*commands).assert_success();
         let expected = "a\n[\"b c\", 1]\nk\nO'Brien\nz\nthe end\né\n{\"x\":\"y\"}\n";
         assert_eq!(store.take(), expected);
     }
-    store.run(&["put", r#"{"é":1}"#, "v"], io::empty()).assert_ok();
+    store
+        .run(&["put", r#"{"é":1}"#, "v"], io::empty())
+        .assert_success();
     for lines in as_saved("watch {\"é\":1} --rev 1\n") {
         let mut watch = store.spawn(&["watch", "-i"], &lines);
         let printed = BufReader::new(watch.stdout.take().unwrap()).lines().take(3);
@@ -105,7 +108,7 @@ async fn scripts_mean_the_same_however_they_are_saved() {
 async fn a_value_on_standard_input_stays_bytes() {
     let store = Store::start().await;
     for value in as_saved("é\n") {
-        store.run(&["put", "k"], &*value).assert_ok();
+        store.run(&["put", "k"], &*value).assert_success();
         let read = store.spawn(&["get", "k", "--print-value-only"], b"");
         assert_eq!(read.wait_with_output().unwrap().stdout, [&*value, b"\n"].concat());
     }
@@ -135,7 +138,7 @@ async fn a_script_that_could_be_misread_stores_nothing() {
     ] {
         let ended = store.run(command, script);
         assert!(
-            ended.code != Some(0) && ended.err.contains(cause),
+            !ended.status.success() && ended.stderr_text().contains(cause),
             "{cause}: {ended:?}"
         );
     }
@@ -165,7 +168,7 @@ async fn endless_input_is_refused_at_a_limit() {
     ] {
         store
             .run(command, io::repeat(0))
-            .assert_refused(2, "limit of 64 MiB");
+            .assert_failure(2, "limit of 64 MiB");
     }
     let long = format!("{}\n", "a".repeat(1 << 20));
     for (line, cause) in [
@@ -174,13 +177,13 @@ async fn endless_input_is_refused_at_a_limit() {
         (&long, "limit of 64 MiB"),
     ] {
         let input = b"\n".chain(endless(line));
-        store.run(&["txn"], input).assert_refused(2, cause);
+        store.run(&["txn"], input).assert_failure(2, cause);
     }
     for command in ["txn", "repl"] {
         let input = b"\n".chain(endless("a ").take(60 << 20));
         store
             .run(&[command], input)
-            .assert_refused(2, "limit of 10000 words");
+            .assert_failure(2, "limit of 10000 words");
     }
 }
 
@@ -197,7 +200,7 @@ fn endless_watches_are_refused_at_a_limit() {
         &endpoint,
     ];
     let dir = tempfile::tempdir().unwrap();
-    capped::run(dir.path(), &args, endless("watch a\n")).assert_refused(2, "limit of 10000 watches");
+    capped::run(dir.path(), &args, endless("watch a\n")).assert_failure(2, "limit of 10000 watches");
 }
 
 #[tokio::test]
@@ -205,24 +208,26 @@ async fn what_a_command_cannot_receive_is_named() {
     let store = Store::start().await;
     // With pages of 64 KiB, Linux allows 2 MiB. Each NUL takes four bytes in quotes.
     for length in [1, 600_000] {
-        store.run(&["put", "k"], io::repeat(0).take(length)).assert_ok();
+        store
+            .run(&["put", "k"], io::repeat(0).take(length))
+            .assert_success();
     }
     let watch = ["watch", "k", "--rev=1", "--", "printenv", "ETCD_WATCH_VALUE"];
     let ended = store.run(&watch, io::empty());
-    ended.assert_refused(
+    ended.assert_failure(
         1,
         "at revision 3 was not handled: printenv cannot be run: ETCD_WATCH_VALUE has",
     );
-    assert_eq!(ended.out, "\"\\x00\"\n");
+    assert_eq!(ended.stdout, b"\"\\x00\"\n");
     let line = &b"watch k --rev=3 -- true\n"[..];
     store
         .run(&["watch", "-i"], line)
-        .assert_refused(1, "--rev 4 after it");
+        .assert_failure(1, "--rev 4 after it");
 
     store.take();
     let line = &b"lock a\0b true\n"[..];
     store
         .run(&["repl"], line)
-        .assert_refused(2, "ETCD_LOCK_KEY contains a NUL byte");
+        .assert_failure(2, "ETCD_LOCK_KEY contains a NUL byte");
     assert_eq!(store.take(), "", "the lock is released");
 }

@@ -11,7 +11,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::goods;
-use crate::shop::{Customer, Shop, eventually};
+use crate::shop::{Customer, Shop, wait_until};
 
 fn fields(value: &Value) -> BTreeSet<&str> {
     value.as_object().unwrap().keys().map(String::as_str).collect()
@@ -175,7 +175,7 @@ async fn until_x_cache(shop: &Shop, expected: &str) {
         let response = reqwest::get(&url).await.ok()?;
         Some(response.headers().get("x-cache")? == expected)
     };
-    eventually(expected, async || is_expected().await == Some(true)).await;
+    wait_until(expected, async || is_expected().await == Some(true)).await;
 }
 
 async fn products_come_from_the_store_until_all_are_in_memory(shop: &Shop) {
@@ -474,7 +474,7 @@ async fn sessions_end(shop: &Shop) {
         (200, BTreeSet::from(["access_token", "refresh_token", "user_id"]))
     );
     // The old token works for some more seconds, for requests that were sent at the same time. It starts no other session.
-    eventually("the old token ends", async || {
+    wait_until("the old token ends", async || {
         let (status, again) = refresh(&ada.refresh_token).await;
         assert!(
             status == 401 || again["refresh_token"] == new["refresh_token"],

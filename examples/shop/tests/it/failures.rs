@@ -9,7 +9,7 @@ use kv_process::child::Signal;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::shop::{Customer, Shop, WITHIN, eventually};
+use crate::shop::{Customer, Shop, WITHIN, wait_until};
 
 const BUYERS: u32 = 200;
 /// The straw hats of the sample goods.
@@ -136,7 +136,7 @@ async fn payments_are_paused_halfway(shop: &Shop, customer: &Customer) -> String
     assert_eq!(status, 201, "{placed}");
     let id = placed["order_id"].as_str().unwrap();
     let path = format!("/orders/{id}");
-    eventually("the charge is sent", async || shop.provider_has_unread_request()).await;
+    wait_until("the charge is sent", async || shop.provider_has_unread_request()).await;
     let paused = shop.leading_payments("").await;
     shop.signal(&paused, Signal::STOP);
     assert_eq!(shop.get(&path, Some(customer)).await.unwrap().1["status"], "new");
@@ -146,7 +146,7 @@ async fn payments_are_paused_halfway(shop: &Shop, customer: &Customer) -> String
     let losses = || shop.log(&paused).matches("no longer leads").count();
     let before = losses();
     shop.signal(&paused, Signal::CONT);
-    eventually("the old leader gives up", async || losses() > before).await;
+    wait_until("the old leader gives up", async || losses() > before).await;
     let (_, order) = shop.get(&path, Some(customer)).await.unwrap();
     assert!(is_shipped(&order), "{order}");
     format!("{}/{id}", customer.id)
@@ -186,7 +186,7 @@ async fn the_others_continue_without_a_service() {
     let path = format!("/orders/{}", placed["order_id"].as_str().unwrap());
     let (_, waiting) = shop.get(&path, Some(&ada)).await.unwrap();
     assert_eq!(waiting["status"], "new");
-    eventually("the page says that payments are missing", async || {
+    wait_until("the page says that payments are missing", async || {
         let (_, page) = shop.page(&path.replace("/orders", "/my-orders"), &ada).await;
         page.contains("Payments are delayed") && page.contains("Your order is safe")
     })

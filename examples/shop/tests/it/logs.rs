@@ -7,7 +7,7 @@ use std::process::Command;
 use quorate_needs::Need;
 use serde_json::Value;
 
-use crate::shop::{SERVICES, Shop, WITHIN, eventually};
+use crate::shop::{SERVICES, Shop, WITHIN, wait_until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_order_can_be_followed() {
@@ -83,7 +83,7 @@ async fn a_declined_order_keeps_its_id(shop: &Shop) {
     let order = ada.order(&[("leather-shoes", 9)]);
     let placed = shop.send(reqwest::Method::POST, "/orders", &headers, order);
     assert_eq!(placed.await.unwrap().0, 201);
-    eventually("the return of the goods is logged with the ID", async || {
+    wait_until("the return of the goods is logged with the ID", async || {
         let mut all = lines(shop, "orders-1").into_iter().chain(lines(shop, "orders-2"));
         all.any(|line| {
             line["msg"] == "cancelled, and the goods returned" && line["request_id"] == "nine-pairs"

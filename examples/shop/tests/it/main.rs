@@ -16,3 +16,5 @@ mod pages;
 mod programs;
 mod shop;
 mod upgrade;
+#[path = "../../../../tests/harness/wait.rs"]
+mod wait;

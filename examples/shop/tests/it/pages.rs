@@ -3,7 +3,7 @@
 use quorate_browser::{Browser, ENTER};
 use serde_json::json;
 
-use crate::shop::{Shop, eventually};
+use crate::shop::{Shop, wait_until};
 
 const PHONE_WIDTH: u32 = 390;
 /// Notes when the new item appears. The note is lost if the page is loaded again.
@@ -134,7 +134,7 @@ async fn adding_keeps_the_place(browser: &Browser) {
     let is_kept = "const before = Number(sessionStorage.before); \
                    return before > 0 && Math.abs(scrollY - before) < 2 \
                        && document.activeElement.matches('.goods li:last-child button')";
-    eventually("the page keeps its place", async || {
+    wait_until("the page keeps its place", async || {
         browser.run(is_kept).await == true
     })
     .await;
@@ -177,7 +177,7 @@ async fn staff_describe_a_product(staff: &Browser, visitor: &Browser, shop: &Sho
     let image =
         format!("const image = document.querySelector('img[src=\"{url}\"]'); image.loading = 'eager'");
     let is_loaded = format!("{image}; return image.naturalWidth > 0");
-    eventually("the image is shown", async || {
+    wait_until("the image is shown", async || {
         visitor.run(&is_loaded).await == true
     })
     .await;
@@ -196,7 +196,7 @@ async fn staff_describe_a_product(staff: &Browser, visitor: &Browser, shop: &Sho
 /// Pictures, the script and its requests must not take the turns of the page.
 async fn reloading_alternates(shopper: &Browser, shop: &Shop) {
     // A busy machine can make a storefront miss its health checks for a moment, so one series without a repetition is enough.
-    eventually(
+    wait_until(
         "six pages in a row come from the storefronts in turn",
         async || {
             let mut hosts = Vec::new();

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kv_client::{Config, Credentials};
 use kv_process::child::{Program, Running, Signal};
@@ -11,12 +11,10 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::programs;
+use crate::wait::{DEADLINE, Wait, eventually, eventually_within};
 
-/// Timeout for the whole shop to start on a busy machine.
-const START_WITHIN: Duration = Duration::from_secs(120);
-/// Timeout for any other event.
+/// Timeout for any event except the start and the end of the shop.
 pub(crate) const WITHIN: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(50);
 
 /// The instances that `scripts/example shop` starts.
 pub(crate) const SERVICES: [&str; 13] = [
@@ -36,12 +34,9 @@ pub(crate) const SERVICES: [&str; 13] = [
 ];
 
 /// Waits until something is true.
-pub(crate) async fn eventually(what: &str, is_true: impl AsyncFn() -> bool) {
-    let started = Instant::now();
-    while !is_true().await {
-        assert!(started.elapsed() < WITHIN, "never happened: {what}");
-        tokio::time::sleep(PAUSE).await;
-    }
+pub(crate) async fn wait_until(what: &str, is_true: impl AsyncFn() -> bool) {
+    let attempt = || async { is_true().await.then_some(()).ok_or_else(|| "false".to_owned()) };
+    eventually_within(what, WITHIN, attempt).await;
 }
 
 /// A shop that was started by `scripts/example shop`. It ends with the test.
@@ -122,18 +117,17 @@ impl Shop {
             }
             (is_full && can_log_in).then_some(())
         };
-        let started = Instant::now();
-        while is_open().await.is_none() {
-            assert!(started.elapsed() < START_WITHIN, "the shop does not open");
-            tokio::time::sleep(PAUSE).await;
-        }
+        eventually("the shop opens", || async {
+            is_open().await.ok_or_else(|| shop.output())
+        })
+        .await;
         shop
     }
 
     /// Stops the shop, and waits until all its processes have ended.
     pub(crate) async fn close(mut self) {
         self.script.signal(Signal::TERM).unwrap();
-        let ended = tokio::time::timeout(START_WITHIN, self.script.wait()).await;
+        let ended = tokio::time::timeout(DEADLINE, self.script.wait()).await;
         assert!(ended.unwrap().unwrap().success());
     }
 
@@ -277,15 +271,13 @@ impl Shop {
         customer: Option<&Customer>,
         expected: impl Fn(&Value) -> bool,
     ) -> Value {
-        let started = Instant::now();
-        loop {
-            let found = self.get(path, customer).await;
-            match &found {
-                Ok((200, value)) if expected(value) => return value.clone(),
-                _ => assert!(started.elapsed() < WITHIN, "{path}: {found:?}"),
+        eventually_within(path, WITHIN, || async {
+            match self.get(path, customer).await {
+                Ok((200, value)) if expected(&value) => Ok(value),
+                other => Err(format!("{other:?}")),
             }
-            tokio::time::sleep(PAUSE).await;
-        }
+        })
+        .await
     }
 
     /// Sends a signal to the process of this name, such as `storefront-1` or `n2`.
@@ -321,7 +313,7 @@ impl Shop {
 
     /// The name of the payments instance that leads, as soon as it is not `last`.
     pub(crate) async fn leading_payments(&self, last: &str) -> String {
-        let started = Instant::now();
+        let wait = Wait::new("a leader of payments", WITHIN);
         let mut leaders = self.store("payments").observe(b"shop/payments-leader");
         loop {
             // On a busy machine, logging in can take longer than the timeout of a request.
@@ -330,7 +322,7 @@ impl Shop {
                     return String::from_utf8(leader.value.into()).unwrap();
                 }
                 Ok(_) => {}
-                Err(error) => assert!(started.elapsed() < WITHIN, "{error}"),
+                Err(error) => wait.pause(error.to_string()).await.unwrap(),
             }
         }
     }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::demo;
 use crate::fixtures::{difference, recorded, unpacked};
-use crate::shop::{Customer, Shop, eventually};
+use crate::shop::{Customer, Shop, wait_until};
 
 async fn log_in(shop: &Shop, name: &str) -> Customer {
     shop.log_in(name, &format!("{name}-secret")).await
@@ -69,7 +69,7 @@ async fn an_old_cart_is_bought(shop: &Shop, cookies: &Value) {
         refresh_token: String::new(),
         ..customer.clone()
     };
-    eventually("the storefront knows the goods and the customer", async || {
+    wait_until("the storefront knows the goods and the customer", async || {
         let (status, page) = shop.page("/", &visitor).await;
         status == 200 && page.contains("Béret") && page.contains("customer-1")
     })
@@ -89,7 +89,7 @@ async fn an_old_cart_is_bought(shop: &Shop, cookies: &Value) {
 
 async fn staff_change_a_price(shop: &Shop, password: &str) {
     let staff = shop.log_in("staff", password).await;
-    eventually("products can be changed", async || {
+    wait_until("products can be changed", async || {
         let wrong = [("authorization", "Bearer wrong")];
         let answer = shop.send(reqwest::Method::POST, "/admin/products", &wrong, json!({}));
         matches!(answer.await, Ok((401, _)))
@@ -114,7 +114,7 @@ async fn the_data_of_earlier_builds_are_taken_over() {
         // With one instance of each service, what has answered once is ready.
         let shop = Shop::start_in(dir, port, &["--monolith"]).await;
         // The setup runs at every start, and must not undo what staff have changed.
-        eventually("the setup has ended", async || {
+        wait_until("the setup has ended", async || {
             shop.log("setup").contains("the shop is ready")
         })
         .await;
