@@ -168,7 +168,7 @@ impl Args {
         })
     }
 
-    /// A node must not run without these flags once they are given.
+    /// Rejects the flags that a [`Config`] cannot hold, so that they are not silently ignored.
     fn check_that_config_suffices(&self) -> Result<(), ConfigError> {
         let why = "a `Config` does not contain it, so start the node with `kv_node::run`";
         if let Some(dir) = self.wal_dir() {

@@ -12,7 +12,7 @@ use clap::{Arg, ArgAction, Command};
 use kv_process::settings;
 
 /// Flags that etcd does not have. A configuration file does not replace them, and `--join` can be repeated.
-const OWN: [&str; 31] = [
+const OWN: &[&str] = &[
     "archive",
     "archive-retention",
     "audit-log",

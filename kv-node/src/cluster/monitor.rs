@@ -48,7 +48,7 @@ impl Monitor {
     pub(crate) async fn run(self) {
         let mut term = 0;
         let mut low_space_ticks = 0;
-        let transfers = self.network.transfers();
+        let transfers = self.network.snapshot_transfers();
         let mut chunks = 0;
         loop {
             tokio::time::sleep(self.leadership.tick()).await;

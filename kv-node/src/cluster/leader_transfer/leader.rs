@@ -73,7 +73,7 @@ impl LeaderTransfer {
                 () = leading => None,
             };
             self.0.ready.lock().clear();
-            self.0.may_transfer.store(false, Ordering::Relaxed);
+            self.0.expects_transfer.store(false, Ordering::Relaxed);
             if ended.is_none() {
                 return;
             }
@@ -134,11 +134,11 @@ impl LeaderTransfer {
                         checking.set(result.map(move |result| (result, check)).fuse());
                     }
                     *self.0.ready.lock() = watchdog.ready();
-                    self.0.may_transfer.store(watchdog.may_transfer(), Ordering::Relaxed);
+                    self.0.expects_transfer.store(watchdog.expects_transfer(), Ordering::Relaxed);
                     latest.take_if(|(_, _, ended)| ended.elapsed() > tick * limits::CONFIRMED);
                 }
                 (result, check) = &mut checking => {
-                    tracing::debug!(?result, faulty = ?watchdog.faulty(), "the connectivity check has ended");
+                    tracing::debug!(?result, faulty = ?watchdog.confirmed_faults(), "the connectivity check has ended");
                     watchdog.check_ended(result.is_faultless());
                     if result.is_contradictory() {
                         watchdog.note_false_alarm();
@@ -156,8 +156,8 @@ impl LeaderTransfer {
             if *check == Check::Priority {
                 return (successor, *check);
             }
-            if watchdog.confirm() {
-                log_cause(successor, now.own, &watchdog.faulty());
+            if watchdog.allows_transfer() {
+                log_cause(successor, now.own, &watchdog.confirmed_faults());
                 return (successor, *check);
             }
             latest = None;
@@ -184,7 +184,7 @@ impl LeaderTransfer {
     fn sample(&self, voters: &[u64], health: &BTreeMap<u64, VoterHealth>, led_for: Duration) -> Sample {
         // The next heartbeat is sent one interval after the last one that was answered.
         let overdue = self.0.heartbeat + self.0.network.deadlines().tick() * limits::OVERDUE;
-        let is_sending = self.0.network.transfers().is_sending();
+        let is_sending = self.0.network.snapshot_transfers().is_sending();
         let own = self.health_as_leader();
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -225,7 +225,7 @@ fn choose(result: &mut Connectivity, check: Check, watchdog: &Watchdog, now: &Sa
         let preferred = equal.filter(|id| preferred.contains(id));
         return preferred.max_by_key(|id| (health(id).priority, matched(id)));
     }
-    let faulty = watchdog.faulty();
+    let faulty = watchdog.confirmed_faults();
     let may_lead = |id: &u64| match check {
         _ if !health(id).in_cooldown => true,
         // The leader's own traffic may be what fills a link, which would be the same for the previous leader.

@@ -14,7 +14,7 @@
 //!
 //! # How a transfer is decided
 //!
-//! `await_successor` in `leader` runs steps 1 to 4. The times in [`limits`] are in ticks, and a tick is a tenth of the election timeout.
+//! `await_successor` in `leader` runs steps 1 to 4. Its [`limits`] are in ticks. A tick is a tenth of the election timeout, and at least 100 ms.
 //!
 //! 1. **Detect.** At each tick, `Watchdog::tick` gets a sample of all voters. A follower is *faulty* if its replication, its heartbeats or
 //!    its calls to the leader are overdue, unless it reports a stalled disk, which no transfer would help. The leader is faulty if its
@@ -24,8 +24,9 @@
 //! 3. **Choose.** A voter would *serve* the voters with healthy disks that it reaches, if they are a majority. After a fault, `choose`
 //!    picks a voter that ranks above the leader by the voters that it would serve (see `choice`). Unless the leader is faulty itself,
 //!    these must include a faulty follower that the leader does not serve. For a priority, it is enough to serve the same voters.
-//! 4. **Confirm.** A follower's fault must have lasted for [`limits::CONFIRMED`]. After a recent *false alarm* (overdue work although the
-//!    links proved healthy), two checks must find a better leader. Neither rule applies to the leader's own fault or to a priority.
+//!    A follower's fault counts here only if it has lasted for [`limits::CONFIRMED`] (`Watchdog::confirmed_faults`).
+//! 4. **Repeat.** After a recent *false alarm* (overdue work although the links proved healthy), two checks must find a better leader
+//!    (`Watchdog::allows_transfer`). This rule does not apply to the leader's own fault or to a priority.
 //! 5. **Transfer.** After a fault, the leader calls [`transfer::force`] and enters a *cooldown*, which keeps the leadership from coming
 //!    straight back. For a priority, it calls [`transfer::transfer_leader`], which waits until the successor has all entries.
 //!
@@ -33,8 +34,8 @@
 //! voters and B would serve three, so B takes over. If C had crashed instead, B would also serve two, and A would stay. Likewise, a fault
 //! that all members share causes no transfer, and nor does a busy machine whose probes succeed.
 //!
-//! Two paths skip these steps. A leader that shuts down calls [`LeaderTransfer::leave`]. Followers that reach a majority, but not their
-//! leader, replace it by an election (`follower`).
+//! A leader skips these steps when it shuts down ([`LeaderTransfer::leave`]), when it is being removed (`membership::changes`), and when
+//! an operator requests a transfer. Followers that reach a majority, but not their leader, replace it by an election (`follower`).
 
 mod choice;
 mod follower;
@@ -96,8 +97,8 @@ struct Inner {
     ready: Mutex<BTreeMap<u64, u8>>,
     /// While a call to the leader is overdue: the other followers that its probes have not reached within their limit.
     unreached: Mutex<BTreeSet<u64>>,
-    /// See `Watchdog::may_transfer`.
-    may_transfer: AtomicBool,
+    /// See `Watchdog::expects_transfer`.
+    expects_transfer: AtomicBool,
     is_stopping: AtomicBool,
     faults: Mutex<OwnFaults>,
     history: Mutex<History>,
@@ -141,7 +142,7 @@ impl LeaderTransfer {
             health: watch::Sender::new(VoterHealth::with_priority(priority)),
             ready: Mutex::default(),
             unreached: Mutex::default(),
-            may_transfer: AtomicBool::new(false),
+            expects_transfer: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             faults: Mutex::default(),
             history: Mutex::new(History::new(network.deadlines().tick())),
@@ -193,8 +194,8 @@ impl LeaderTransfer {
     }
 
     /// Whether this node leads, and has just noticed a fault that may cause a transfer. Lease renewals may be stuck at a faulty voter.
-    pub(crate) fn may_transfer(&self) -> bool {
-        self.0.may_transfer.load(Ordering::Relaxed)
+    pub(crate) fn expects_transfer(&self) -> bool {
+        self.0.expects_transfer.load(Ordering::Relaxed)
     }
 
     /// Transfers the leadership if this node leads, and does not take it back.

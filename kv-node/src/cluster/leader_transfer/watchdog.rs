@@ -109,7 +109,7 @@ pub(super) struct Watchdog {
     /// Ticks until the last false alarm is forgotten.
     false_alarm: u32,
     /// Remaining ticks in which a check that finds a better leader counts as the second one. The two may find different voters.
-    unconfirmed: u32,
+    second_check: u32,
 }
 
 impl Watchdog {
@@ -134,7 +134,7 @@ impl Watchdog {
             large_pause: 0,
             expiry_pause: 0,
             false_alarm: 0,
-            unconfirmed: 0,
+            second_check: 0,
         }
     }
 
@@ -157,7 +157,7 @@ impl Watchdog {
             &mut self.large_pause,
             &mut self.expiry_pause,
             &mut self.false_alarm,
-            &mut self.unconfirmed,
+            &mut self.second_check,
         ] {
             *pause = pause.saturating_sub(1);
         }
@@ -224,7 +224,7 @@ impl Watchdog {
         };
     }
 
-    /// Makes [`Watchdog::confirm`] require a second check for some time.
+    /// Makes [`Watchdog::allows_transfer`] require a second check for some time.
     pub(super) fn note_false_alarm(&mut self) {
         self.false_alarm = limits::FALSE_ALARM;
     }
@@ -233,13 +233,13 @@ impl Watchdog {
     ///
     /// On a busy machine, the pauses of two processes can follow each other so that their link seems broken for a whole check. Such a machine
     /// causes false alarms far more often, so after one, a second check has to agree. The Lifeguard extension of SWIM has the same idea.
-    pub(super) fn confirm(&mut self) -> bool {
-        let is_second = std::mem::replace(&mut self.unconfirmed, limits::FALSE_ALARM) > 0;
+    pub(super) fn allows_transfer(&mut self) -> bool {
+        let is_second = std::mem::replace(&mut self.second_check, limits::FALSE_ALARM) > 0;
         is_second || self.false_alarm == 0 || self.has_own_fault
     }
 
     /// The voters whose faults justify a transfer at the end of this check. The leader is among them if its own fault lasts.
-    pub(super) fn faulty(&self) -> BTreeSet<u64> {
+    pub(super) fn confirmed_faults(&self) -> BTreeSet<u64> {
         let others = self.confirmed.iter().filter(|id| **id != self.leader);
         others
             .copied()
@@ -257,7 +257,7 @@ impl Watchdog {
     }
 
     /// Whether there is a fault that is too new for the checks to have settled it.
-    pub(super) fn may_transfer(&self) -> bool {
+    pub(super) fn expects_transfer(&self) -> bool {
         let is_recent = self.expiry_pause > limits::EXPIRY_DELAY_INTERVAL - limits::EXPIRY_DELAY;
         is_recent && !self.faulty_for(1).is_empty()
     }
@@ -399,8 +399,8 @@ mod tests {
             let mut sample = healthy(at);
             voter(&mut sample, 1).is_late = at % u64::from(limits::CONFIRMED) > 0;
             watchdog.tick(&sample);
-            assert!(watchdog.faulty().is_empty());
-            delays += u32::from(watchdog.may_transfer());
+            assert!(watchdog.confirmed_faults().is_empty());
+            delays += u32::from(watchdog.expects_transfer());
         }
         assert!((200..333).contains(&delays), "{delays}");
     }
@@ -416,7 +416,7 @@ mod tests {
                     watchdog.check_ended(true);
                 }
             }
-            [watchdog.confirm(), watchdog.confirm()]
+            [watchdog.allows_transfer(), watchdog.allows_transfer()]
         };
         assert_eq!(confirmations(50, 100), [false, true]);
         assert_eq!(confirmations(50, 300), [true, true], "the alarm is long ago");

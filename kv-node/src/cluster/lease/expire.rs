@@ -89,7 +89,7 @@ impl Expiry {
             None => self.restart_all(term).await?,
             // Renewals of these leases may be stuck at a faulty voter, and the next leader would restart the
             // leases.
-            Some((Due::Now(_), ..)) if self.leader_transfer.may_transfer() => return Some(RETRY_PAUSE),
+            Some((Due::Now(_), ..)) if self.leader_transfer.expects_transfer() => return Some(RETRY_PAUSE),
             Some((Due::Now(ids), ..)) => self.expire(term, ids).await?,
             Some((_, _, true)) if !keeper.releases.all_have(Feature::RenewalsInMemory) => {
                 self.expire(term, Vec::new()).await?

@@ -10,8 +10,8 @@
 //! | `link` | the state of the link to another member, from the results of `cluster::probe`; pure |
 //! | `serving` | whether this node can serve its clients |
 //!
-//! A *tick* is a tenth of the election timeout. `local` and `disk` count the ticks of `cluster::monitor`, so a pause of the process does
-//! not count as a stall. `follower` and `link` get the time from their callers, and `serving` reads the clock.
+//! A *tick* is a tenth of the election timeout, and at least 100 ms. `local` and `disk` count the ticks of `cluster::monitor`, so a pause
+//! of the process does not count as a stall. `follower` and `link` get the time from their callers, and `serving` reads the clock.
 
 pub(crate) mod disk;
 pub(crate) mod follower;

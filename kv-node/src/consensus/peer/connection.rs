@@ -80,8 +80,8 @@ impl Connection {
         }
     }
 
-    pub(crate) fn transfers(&self) -> &Transfers {
-        self.network.transfers()
+    pub(crate) fn snapshot_transfers(&self) -> &Transfers {
+        self.network.snapshot_transfers()
     }
 
     #[expect(clippy::result_large_err, reason = "openraft's error has room for a member")]
@@ -366,7 +366,7 @@ fn paced(
     target: u64,
     frames: impl Stream<Item = Frame> + Send + Unpin + 'static,
 ) -> impl Stream<Item = Frame> + Send + 'static {
-    let pace = network.transfers().pace();
+    let pace = network.snapshot_transfers().pace();
     let start = (frames, network, pace);
     futures::stream::unfold(start, move |(mut frames, network, mut pace)| async move {
         let frame = frames.next().await?;

@@ -274,7 +274,7 @@ impl Network {
     }
 
     /// The snapshots being sent to other nodes.
-    pub(crate) fn transfers(&self) -> &Transfers {
+    pub(crate) fn snapshot_transfers(&self) -> &Transfers {
         &self.transfers
     }
 

@@ -71,7 +71,7 @@ mod tests {
                 Hub::new(store.clone()),
                 Arc::new(watch::Sender::new(None)),
                 ClusterClock::new(Arc::new(Duration::default)),
-                (network.transfers().clone(), network.history().clone()),
+                (network.snapshot_transfers().clone(), network.history().clone()),
                 Default::default(),
                 Default::default(),
             );

@@ -1,4 +1,4 @@
-//! Transfers the leadership to another voter. `cluster::leader_transfer` decides when.
+//! Transfers the leadership to another voter. `cluster::leader_transfer` decides on transfers for faults and priorities.
 
 use std::time::Duration;
 

@@ -78,7 +78,7 @@ impl Proposer {
         request_timeout: Duration,
     ) -> Proposer {
         Proposer {
-            writes: network.transfers().writes(),
+            writes: network.snapshot_transfers().writes(),
             forwarder: Forwarder::new(network, leadership.clone(), read_index, request_timeout),
             leadership,
             pending: Arc::new(Semaphore::new(PENDING_MAX)),

@@ -8,7 +8,7 @@
 //!
 //! If no peer supplies the records, the node restarts to replace its store (`startup::running::store`), but only if its own log or a peer's
 //! snapshot can rebuild all of it. Otherwise it keeps serving and retrying, because it may have the last copy of the remaining data.
-//! Only missing records that are not compacted lead to this restart, after `replace_timeout` without progress. The repair of any other
+//! Only missing records that are not compacted lead to this restart, after `repair_timeout` without progress. The repair of any other
 //! damage is retried indefinitely.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
@@ -68,7 +68,7 @@ impl Remedy {
 pub(crate) struct Round {
     pub(crate) repaired: usize,
     /// A sample of the keys whose records no peer has supplied.
-    pub(crate) lacking: Vec<Bytes>,
+    pub(crate) missing_keys: Vec<Bytes>,
     /// The members that may be able to send a snapshot instead.
     pub(crate) donors: Vec<(u64, Member)>,
 }
@@ -91,8 +91,8 @@ impl Round {
                 }
                 donors.extend(offer.has_snapshot(applied).then_some((id, member)));
             }
-            if round.lacking.is_empty() {
-                round.lacking = progress.keys;
+            if round.missing_keys.is_empty() {
+                round.missing_keys = progress.keys;
                 round.donors = donors;
             }
             next = progress.next;
@@ -129,6 +129,13 @@ async fn on_disk<T: Send + 'static>(
     done.map_err(|error| EngineError::Stopped(error.to_string()))?
 }
 
+/// How a repair of the running node has ended.
+#[derive(PartialEq, Eq)]
+enum Outcome {
+    Repaired,
+    MustReplace,
+}
+
 /// The background task that repairs the store.
 pub(crate) struct Repairer {
     pub(crate) node: Node,
@@ -136,7 +143,7 @@ pub(crate) struct Repairer {
     pub(crate) local: Arc<Mutex<Local>>,
     /// How long a repair may make no progress before the store is replaced. In the meantime, a peer may return, or a compaction may discard
     /// the damaged records.
-    pub(crate) replace_timeout: Duration,
+    pub(crate) repair_timeout: Duration,
 }
 
 impl Repairer {
@@ -160,7 +167,7 @@ impl Repairer {
             metrics::last_error(self.node.inner.last_error.unix_s());
             if repair::pieces(store) > 0
                 && let Some(why) = store.damage()
-                && self.repair(&why).await != Remedy::Keep
+                && self.repair(&why).await == Outcome::MustReplace
             {
                 block_in_place(|| store.distrust());
                 let why = format!("the store is damaged ({why}), and has to be replaced");
@@ -171,8 +178,8 @@ impl Repairer {
         }
     }
 
-    /// Retries until all damage is repaired, which returns [`Remedy::Keep`], or until the store has to be replaced.
-    async fn repair(&self, why: &str) -> Remedy {
+    /// Retries until all damage is repaired, or until the store has to be replaced.
+    async fn repair(&self, why: &str) -> Outcome {
         let store = self.node.store();
         tracing::error!("the store is damaged, trying to repair it: {why}");
         let mut progress_at = Instant::now();
@@ -191,20 +198,19 @@ impl Repairer {
                 .note_disk_error(format!("{why}; pieces repaired: {repaired}"));
             if round.repaired > 0 {
                 progress_at = Instant::now();
-            } else if !round.lacking.is_empty() && progress_at.elapsed() >= self.replace_timeout {
+            } else if !round.missing_keys.is_empty() && progress_at.elapsed() >= self.repair_timeout {
                 let is_whole = block_in_place(|| has_whole_log(self.node.wal(), store, &identity));
-                let remedy = Remedy::choose(is_whole, !round.donors.is_empty());
-                if remedy != Remedy::Keep {
-                    return remedy;
+                if Remedy::choose(is_whole, !round.donors.is_empty()) != Remedy::Keep {
+                    return Outcome::MustReplace;
                 }
             }
-            if round.lacking != reported && !round.lacking.is_empty() {
-                reported = round.lacking;
+            if round.missing_keys != reported && !round.missing_keys.is_empty() {
+                reported = round.missing_keys;
                 tracing::error!(keys = ?reported, "no other member has supplied damaged values of these keys. {SALVAGE}");
             }
             self.pause((progress_at.elapsed() / 4).min(RETRY_MAX)).await;
         }
-        Remedy::Keep
+        Outcome::Repaired
     }
 
     /// Sleeps for `duration`, or until the number of damaged pieces changes.

@@ -76,7 +76,7 @@ impl Running {
             hub.clone(),
             Arc::new(applied),
             clock.clone(),
-            (network.transfers().clone(), self.history.clone()),
+            (network.snapshot_transfers().clone(), self.history.clone()),
             instruments.clone(),
             self.stop.clone(),
         )

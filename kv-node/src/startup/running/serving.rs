@@ -105,7 +105,7 @@ impl Running {
             peer_logs: inner.peer_logs.clone(),
             heartbeats,
             arrivals: Arrivals::default(),
-            transfers: deps.network.transfers().clone(),
+            transfers: deps.network.snapshot_transfers().clone(),
             instruments: inner.instruments.clone(),
             appending: Default::default(),
             stop: closing::token(&inner.raft),
@@ -129,7 +129,7 @@ impl Running {
                 .merge(api::version_route(self.settings.etcd_version))
                 .merge(deps.faults.clone().unwrap_or_default()),
         });
-        let transfers = deps.network.transfers().clone();
+        let transfers = deps.network.snapshot_transfers().clone();
         let stop = self.stop_peers.clone();
         // Not spawned through `tasks`, because it must outlive Raft.
         inner.background.spawn(async move {
@@ -232,7 +232,7 @@ impl Running {
             node: node.clone(),
             client: deps.client.clone(),
             local: self.local.clone(),
-            replace_timeout: deps.repair_timeout,
+            repair_timeout: deps.repair_timeout,
         };
         tasks::spawn(node, "store-repair", repairer.run());
         if let Some(retention) = self.settings.retention {
@@ -255,13 +255,13 @@ impl Running {
                     node.clone(),
                     schedule,
                     self.settings.copies.clone(),
-                    deps.network.transfers().writes(),
+                    deps.network.snapshot_transfers().writes(),
                 ),
             );
         }
         let options = &self.settings.copies;
         if let Some(archive) = options.archive.clone() {
-            let writes = deps.network.transfers().writes();
+            let writes = deps.network.snapshot_transfers().writes();
             let archiver = archiver::run(node.clone(), archive, options.clone(), writes);
             // The archiver compresses, hashes and encrypts megabytes at a time, for which requests must not wait.
             tasks::spawn_on_own_thread(node, "archiver", archiver);

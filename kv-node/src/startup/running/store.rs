@@ -108,7 +108,7 @@ impl Opening<'_> {
     async fn improve(&self, store: Store) -> Result<Opened, RunError> {
         let round = loop {
             match Round::run(&store, &self.peers).await {
-                Ok(round) if round.lacking.is_empty() => return Ok(store.into()),
+                Ok(round) if round.missing_keys.is_empty() => return Ok(store.into()),
                 Ok(round) if round.repaired == 0 => break round,
                 Ok(_) => {}
                 Err(fault) => {

@@ -228,13 +228,13 @@ impl NetSnapshot<TypeConfig> for Connection {
         };
         let client = self.client()?;
         let log = self.summary_as_leader(vote.leader_id.term)?;
-        let mut transfer = self.transfers().begin(view.clone());
+        let mut transfer = self.snapshot_transfers().begin(view.clone());
         let attempt = Attempt {
             view,
             vote,
             meta: snapshot.meta,
             log,
-            transfers: self.transfers().clone(),
+            transfers: self.snapshot_transfers().clone(),
             transfer: &transfer,
             taken: Arc::default(),
         };
