@@ -6,6 +6,18 @@
 //! - [`eventually`] waits for a condition, for at most [`DEADLINE`].
 //!
 //! No process outlives its test, and a failing test prints the logs of all processes.
+//!
+//! ```ignore
+//! let cluster = Launcher::new(3).start().await;
+//! put(&cluster.client(), "greeting", "hello").await.unwrap();
+//! // `run` does not check the exit code.
+//! client_command(&cluster.endpoints(), "get greeting").run().assert_success();
+//! eventually("the node is ready", || async {
+//!     let log = cluster.nodes[0].log();
+//!     log.contains("ready for clients").then_some(()).ok_or(log)
+//! })
+//! .await;
+//! ```
 
 mod attacker;
 mod browser;

@@ -27,7 +27,7 @@ class Fault:
 
     name: str
     title: str
-    # The members that must serve, by their place in `Members`. If there are none, any may.
+    # The members that must serve, by their place in `Members`. If empty, it is enough that some member serves.
     healthy: tuple[int, ...] = (1, 2)
     prepare: Callable[[Trio], None] = lambda _: None
     writes_large_values: bool = False

@@ -50,7 +50,7 @@ def main(description: str) -> int:
     parser.add_argument("--etcd", action="store_true", help="run etcd too; its results do not change the verdict")
     parser.add_argument("--seconds", type=int, default=20, metavar="N", help="how long each fault lasts, 10 to 600 (default: 20)")
     parser.add_argument("--untimed", action="store_true", help="for a busy machine: any pause passes that ends before the fault does")
-    parser.add_argument("--out", type=Path, metavar="DIR", help="for logs and histories (default: below ./quorate-chaos)")
+    parser.add_argument("--out", type=Path, metavar="DIR", help="an empty or new directory for logs and histories (default: below ./quorate-chaos)")
     args = parser.parse_args()
     if not 10 <= args.seconds <= 600:
         parser.error("--seconds must be from 10 to 600")
