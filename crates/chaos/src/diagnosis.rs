@@ -42,13 +42,18 @@ impl Diagnoses {
         Diagnoses { latest, task }
     }
 
-    /// Waits until no node has a finding.
-    pub(crate) async fn until_none(&self) -> anyhow::Result<()> {
+    /// Waits until no node has a finding, except for the warnings that the finished `faults` leave behind.
+    pub(crate) async fn until_none(&self, faults: &[Injected]) -> anyhow::Result<()> {
+        let first_left = |findings: &[StatusFinding]| {
+            let left = findings
+                .iter()
+                .find(|said| !is_about_injected_damage(said, faults));
+            left.map(|said| said.text.clone())
+        };
         let mut latest = self.latest.clone();
-        let is_over = tokio::time::timeout(WITHIN, latest.wait_for(Vec::is_empty))
-            .await
-            .is_ok();
-        let left = latest.borrow().first().map(|said| said.text.clone());
+        let cleared = latest.wait_for(|findings| first_left(findings).is_none());
+        let is_over = tokio::time::timeout(WITHIN, cleared).await.is_ok();
+        let left = first_left(&latest.borrow());
         ensure!(
             is_over,
             "{} s after the fault, the status still says: {}",
@@ -175,7 +180,20 @@ fn is_healthy(name: &String, what: &FaultKind, nodes: usize, at: &[&String]) -> 
     }
 }
 
-fn judge(fault: &Injected, nodes: usize) -> anyhow::Result<()> {
+/// Whether a finding reports a disk error of a node whose files one of the `faults` has damaged before. That warning is correct, and
+/// lasts for an hour after the repair.
+fn is_about_injected_damage(said: &StatusFinding, faults: &[Injected]) -> bool {
+    let explains_it = |fault: &Injected| match &fault.fault.what {
+        FaultKind::Corrupt { victim, .. } => {
+            fault.start_ns <= said.at_ns && said.culprits == [victim.node.as_str()]
+        }
+        _ => false,
+    };
+    said.code == "disk-error" && faults.iter().any(explains_it)
+}
+
+/// Checks the findings during `fault`, which is one of `all` faults of the run.
+fn judge(fault: &Injected, all: &[Injected], nodes: usize) -> anyhow::Result<()> {
     let Some((codes, at)) = expected(&fault.fault.what) else {
         return Ok(());
     };
@@ -201,7 +219,11 @@ fn judge(fault: &Injected, nodes: usize) -> anyhow::Result<()> {
         "it names the fault only after {:.1} s",
         after.as_secs_f64()
     );
-    for said in &fault.diagnosis {
+    for said in fault
+        .diagnosis
+        .iter()
+        .filter(|said| !is_about_injected_damage(said, all))
+    {
         let healthy = said
             .culprits
             .iter()
@@ -214,7 +236,7 @@ fn judge(fault: &Injected, nodes: usize) -> anyhow::Result<()> {
 
 /// Checks the findings against the injected faults. `ended` says whether the findings were cleared after each fault.
 pub(crate) fn check(faults: &[Injected], nodes: usize, ended: anyhow::Result<()>) -> Check {
-    let judged = |fault: &Injected| judge(fault, nodes).with_context(|| fault.words.clone());
+    let judged = |fault: &Injected| judge(fault, faults, nodes).with_context(|| fault.words.clone());
     finding(
         "the status names each fault in time, blames no healthy node, and has no finding without a fault",
         faults
@@ -229,38 +251,68 @@ pub(crate) fn check(faults: &[Injected], nodes: usize, ended: anyhow::Result<()>
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::Part;
     use crate::fault::{Fault, Victim};
+
+    const SECOND_NS: u64 = 1_000_000_000;
+
+    fn victim(node: &str) -> Victim {
+        Victim {
+            node: node.to_owned(),
+            leads: false,
+        }
+    }
+
+    fn injected(what: FaultKind, second: u64) -> Injected {
+        Injected {
+            fault: Fault {
+                what,
+                hold_ms: 20_000,
+            },
+            words: String::new(),
+            start_ns: second * SECOND_NS,
+            end_ns: u64::MAX,
+            elections: None,
+            diagnosis: Vec::new(),
+        }
+    }
+
+    /// The violation in a pause of n1, if any. Each finding has its second, its code and its culprit.
+    fn verdict_beside(others: &[Injected], findings: &[(u64, &str, &str)]) -> String {
+        let said = |(second, code, culprit): &(u64, &str, &str)| StatusFinding {
+            at_ns: second * SECOND_NS,
+            code: (*code).to_owned(),
+            text: String::new(),
+            culprits: vec![(*culprit).to_owned()],
+            suspects: Vec::new(),
+        };
+        let mut pause = injected(FaultKind::Pause(victim("n1")), 0);
+        pause.diagnosis = findings.iter().map(said).collect();
+        let violation = judge(&pause, others, 3).err();
+        violation.map(|error| error.to_string()).unwrap_or_default()
+    }
+
+    #[test]
+    fn only_a_damaged_node_may_keep_a_warning_and_only_about_its_disk() {
+        let verdict = |damaged_at, code, culprit| {
+            let damage = FaultKind::Corrupt {
+                victim: victim("n2"),
+                part: Part::Log,
+                bits: 1,
+                seed: 0,
+            };
+            let findings = [(9, "member-hangs", "n1"), (9, code, culprit)];
+            verdict_beside(&[injected(damage, damaged_at)], &findings)
+        };
+        assert_eq!(verdict(0, "disk-error", "n2"), "");
+        assert_eq!(verdict(0, "disk-error", "n3"), "it blames n3: ");
+        assert_eq!(verdict(0, "store-damaged", "n2"), "it blames n2: ");
+        assert_eq!(verdict(30, "disk-error", "n2"), "it blames n2: ");
+    }
 
     #[test]
     fn a_diagnosis_must_be_right_and_in_time() {
-        let verdict = |findings: &[(u64, &str, &str)]| {
-            let said = |(second, code, culprit): &(u64, &str, &str)| StatusFinding {
-                at_ns: second * 1_000_000_000,
-                code: (*code).to_owned(),
-                text: String::new(),
-                culprits: vec![(*culprit).to_owned()],
-                suspects: Vec::new(),
-            };
-            let victim = Victim {
-                node: "n1".to_owned(),
-                leads: true,
-            };
-            let fault = Injected {
-                fault: Fault {
-                    what: FaultKind::Pause(victim),
-                    hold_ms: 20_000,
-                },
-                words: String::new(),
-                start_ns: 0,
-                end_ns: u64::MAX,
-                elections: None,
-                diagnosis: findings.iter().map(said).collect(),
-            };
-            judge(&fault, 3)
-                .err()
-                .map(|error| error.to_string())
-                .unwrap_or_default()
-        };
+        let verdict = |findings: &[(u64, &str, &str)]| verdict_beside(&[], findings);
         assert_eq!(verdict(&[(9, "member-hangs", "n1")]), "");
         assert_eq!(
             verdict(&[(9, "member-hangs", "n2"), (9, "disk-slow", "n1")]),

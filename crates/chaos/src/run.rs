@@ -203,9 +203,9 @@ struct NoFindingsCheck<'a> {
 }
 
 impl NoFindingsCheck<'_> {
-    async fn wait(&mut self) {
+    async fn wait(&mut self, faults: &[Injected]) {
         if let Some(diagnoses) = self.diagnoses.filter(|_| self.verdict.is_ok()) {
-            self.verdict = diagnoses.until_none().await;
+            self.verdict = diagnoses.until_none(faults).await;
         }
     }
 }
@@ -223,7 +223,7 @@ async fn faults_in_turn(
     let began = Instant::now();
     tokio::time::sleep(WARM_UP).await;
     loop {
-        no_findings.wait().await;
+        no_findings.wait(faults).await;
         match schedule.length {
             Length::Rounds(rounds) if faults.len() >= rounds as usize => return Ok(()),
             Length::Time(time) if began.elapsed() >= time => return Ok(()),
