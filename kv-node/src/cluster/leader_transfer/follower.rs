@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, sync::atomic::Ordering};
 
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{LeaderTransfer, probes::ProbeRequest, watchdog::Check};
 use crate::consensus::{
@@ -38,17 +38,27 @@ impl LeaderTransfer {
             if is_distrusted && report.reaches(leader.voted_for, request.limit) {
                 heard.trust(leader);
             }
-            is_distrusted = report.health.misses_leader
-                && report.reaches_majority_without(leader.voted_for, voters.len(), request.limit);
+            let is_unreachable =
+                report.reaches_majority_without(leader.voted_for, voters.len(), request.limit);
+            is_distrusted = is_unreachable && self.pending_call_becomes_overdue().await;
             if is_distrusted {
                 tracing::debug!("this member does not reach its leader");
                 // The leader counts as lost until after the next probe.
                 heard.distrust(leader, 3 * request.limit, request.limit / 2);
-            } else {
+            } else if !is_unreachable {
                 sleep(deadlines.unit()).await;
             }
             self.0.unreached.lock().clear();
         }
+    }
+
+    /// Whether a call to the leader that has already begun is overdue, or will be. A congested link delivers responses in bursts, so
+    /// no call may be overdue at the moment when a probe fails.
+    async fn pending_call_becomes_overdue(&self) -> bool {
+        let overdue = self.0.network.deadlines().tick() * limits::OVERDUE;
+        let mut health = self.0.health.subscribe();
+        let waited = timeout(overdue, health.wait_for(|own| own.misses_leader)).await;
+        waited.is_ok_and(|health| health.is_ok())
     }
 
     /// Keeps `ServingState::loses_requests` up to date. If a link drops large packets, the leader answers reads and pings while writes time out.
