@@ -64,6 +64,21 @@ def _nextest(filterset: str, *options: str) -> list[str]:
     return ["cargo", "nextest", "run", *NEXTEST, "--color", "never", "-E", filterset, *options]
 
 
+def batches_of(tests: list[str]) -> list[list[str]]:
+    """A test in containers gets a step of its own, because its cluster would starve beside other tests (tests/sections.txt)."""
+    batches: list[list[str]] = []
+    shared: list[str] = []
+    for test in tests:
+        if "test(=containers::" in test:
+            batches.append([test])
+        elif 0 < len(shared) < TESTS_PER_STEP:
+            shared.append(test)
+        else:
+            shared = [test]
+            batches.append(shared)
+    return batches
+
+
 def _listed_tests(section: str) -> Callable[[Context], list[Step]]:
     """The tests that tests/sections.txt assigns to a section."""
 
@@ -74,8 +89,7 @@ def _listed_tests(section: str) -> Callable[[Context], list[Step]]:
         tests = [f"(binary_id(={binary}) & test(={test}))" for binary, suite in suites.items() for test in suite["testcases"]]
         if not tests:
             raise Failure(f"cannot list the tests of the section {section}")
-        tests = _shuffled(context, tests)
-        batches = [tests[first : first + TESTS_PER_STEP] for first in range(0, len(tests), TESTS_PER_STEP)]
+        batches = batches_of(_shuffled(context, tests))
         options = [*_runner(section), "--test-threads", str(2 * CORES)]
         return [Step(str(index), _nextest(" | ".join(batch), *options), amount=len(batch)) for index, batch in enumerate(batches)]
 

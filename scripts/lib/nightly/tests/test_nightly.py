@@ -12,7 +12,7 @@ from nightly.journal import Journal, Record
 from nightly.main import BUDGET_SECONDS, budget
 from nightly.model import Context, Result, Section, Step
 from nightly.schedule import Schedule
-from nightly.sections import SECTIONS
+from nightly.sections import SECTIONS, TESTS_PER_STEP, batches_of
 
 
 def listed(name, length, preparation=()):
@@ -109,6 +109,13 @@ class Results(unittest.TestCase):
 
     def test_a_step_that_has_done_nothing_fails(self):
         self.assertIn("has not reported any work", self.result_of(["echo", "0 seeds, 0 failed"], None).failures[0])
+
+
+class Batches(unittest.TestCase):
+    def test_a_test_in_containers_runs_alone(self):
+        others = [f"test(=console::{index})" for index in range(TESTS_PER_STEP + 1)]
+        contained = "test(=containers::chaos)"
+        self.assertEqual(batches_of([others[0], contained, *others[1:]]), [others[:-1], [contained], others[-1:]])
 
 
 class Budget(unittest.TestCase):
