@@ -39,6 +39,14 @@ fn docker(args: &[&str]) -> String {
         .to_owned()
 }
 
+/// The names of the nodes' containers, which their members have too.
+fn sorted_names(nodes: &[(String, String)]) -> Vec<String> {
+    let name = |id: &str| docker(&["inspect", "--format", "{{slice .Name 1}}", id]);
+    let mut names: Vec<String> = nodes.iter().map(|(id, _)| name(id)).collect();
+    names.sort_unstable();
+    names
+}
+
 fn docker_succeeds(args: &[&str]) -> bool {
     Command::new("docker").args(args).succeeds()
 }
@@ -207,10 +215,12 @@ impl Project {
 
     /// Waits until these nodes are the voters, and there are no other members.
     async fn voters_are(&self, nodes: &[(String, String)]) {
+        self.voters_are_named(nodes, &sorted_names(nodes)).await;
+    }
+
+    /// Like [`Project::voters_are`], also for containers that have been removed.
+    async fn voters_are_named(&self, nodes: &[(String, String)], expected: &[String]) {
         let client = Client::new(Config::new(nodes.iter().map(|(_, endpoint)| endpoint.clone()))).unwrap();
-        let name = |id: &str| docker(&["inspect", "--format", "{{slice .Name 1}}", id]);
-        let mut expected: Vec<String> = nodes.iter().map(|(id, _)| name(id)).collect();
-        expected.sort_unstable();
         eventually("the members are the containers", || async {
             let list = client
                 .member_list(true)

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{Compose, Project, ROOT, docker};
+use super::{Compose, Project, ROOT, docker, sorted_names};
 use crate::harness::{Execute, quorate};
 
 /// Injects a fault once, and checks the exit code and the output.
@@ -48,6 +48,7 @@ async fn chaos_keeps_the_members_even_if_one_is_stopped() {
     };
     project.healthy("kv-node", 3).await;
     let nodes = project.nodes();
+    let names = sorted_names(&nodes);
     let containers = project.containers("kv-node");
     for fault in ["add-node", "remove-node"] {
         chaos(&project, fault, 0, "PASSED");
@@ -59,5 +60,5 @@ async fn chaos_keeps_the_members_even_if_one_is_stopped() {
     // A new container would now continue as the removed container's member.
     docker(&["rm", &containers[0]]);
     chaos(&project, "add-node", 2, "is not among the running nodes");
-    project.voters_are(&nodes).await;
+    project.voters_are_named(&nodes, &names).await;
 }
