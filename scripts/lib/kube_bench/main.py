@@ -10,7 +10,7 @@ from pathlib import Path
 from launcher import arguments, binaries
 from launcher.processes import ROOT, Failure, exit_on_signals, say, temporary_folder
 
-from . import long
+from . import long, steady
 from .pods import PodCluster, running
 from .results import SIDES, THIS, Results
 from .rows import ROWS, SCENES, Figures
@@ -28,7 +28,7 @@ def main(description: str) -> int:
     try:
         client = binaries.quorate()
         commands = {side: _command(side, client, args, results) for side in SIDES if side in args.sides}
-        run = _run_long if args.form == "long" else _compare
+        run = {"compare": _compare, "long": _run_long, "steady": steady.run}[args.form]
         return 0 if run(commands, client, args, results) else 1
     except FAILURES as failure:
         print(f"FAILED: {failure}", file=sys.stderr)
@@ -41,7 +41,7 @@ def main(description: str) -> int:
 def _parse(description: str) -> argparse.Namespace:
     parser = arguments.parser(description)
     add = parser.add_argument
-    add("form", nargs="?", default="compare", choices=["compare", "long"])
+    add("form", nargs="?", default="compare", choices=["compare", "long", "steady"])
     add("--rows", help=f"some of the rows, with commas; for long, of {','.join(long.STEPS)}")
     add("--sides", help="some of etcd,against,this (default: all; for long, this)")
     add("--against", metavar="REVISION", help="the revision or release to compare with, or the title of AGAINST_BINARY")
@@ -53,6 +53,7 @@ def _parse(description: str) -> argparse.Namespace:
         ("pods", 150_000, "pods of update, p99 and random, and of the baseline of long"),
         ("updates", 60_000, "updates of update, random and long"),
         ("seconds", 20, "duration of leases and of each half of p99; lag takes half of it, and put a quarter twice"),
+        ("minutes", 120, "duration of steady"),
         ("rate", 500, "updates a second of p99, and of join in long"),
         ("leases", 1_000, "leases"),
         ("watchers", 1_000, "watchers of lag"),
@@ -78,6 +79,8 @@ def _parse(description: str) -> argparse.Namespace:
     args.many_pods = args.many_pods or (10_000_000 if is_long else 1_000_000)
     if is_long and (len(args.sides) > 1 or "etcd" in args.sides):
         parser.error("long takes one side: this or against")
+    if args.form == "steady" and args.rows != rows:
+        parser.error("steady has no rows to choose from")
     if args.keep and not is_long:
         parser.error("--keep is only for long")
     return args

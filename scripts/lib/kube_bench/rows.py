@@ -125,11 +125,8 @@ def leases(cluster: PodCluster, args: Namespace) -> Figures:
 
 
 def stalled(cluster: PodCluster, args: Namespace) -> Figures:
-    request = streams.field(1, streams.field(1, PREFIX.encode()) + streams.field(2, PREFIX.encode() + b"\xff"))
     with streams.opened([cluster.nodes[0].client_port] * args.stalled, "Watch/Watch", reads=False) as watches:
-        for watch in watches:
-            watch.send(request)
-        streams.wait_for_responses(watches)
+        streams.watch_prefix(watches, PREFIX)
         created = cluster.fill(args.stalled_mb * 1_000_000 // POD_BYTES)
         cluster.settle()
         yield "events, MB", created["value_bytes"] / 1e6

@@ -84,6 +84,14 @@ class Stream:
             self.socket.sendall(frames)
 
 
+def watch_prefix(watches: list[Stream], prefix: str) -> None:
+    """Creates a watch on each stream."""
+    request = field(1, field(1, prefix.encode()) + field(2, prefix.encode() + b"\xff"))
+    for watch in watches:
+        watch.send(request)
+    wait_for_responses(watches)
+
+
 def wait_for_responses(streams: list[Stream]) -> None:
     if not all(stream.has_data.wait(WAIT_SECONDS_MAX) for stream in streams):
         raise Failure("a stream got no response")

@@ -1,0 +1,121 @@
+"""The steady form: healthy clusters run side by side for hours under a light load, to show whether anything keeps growing."""
+
+import os
+import re
+import time
+from argparse import Namespace
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from bench.cluster import MeasuredCluster
+from bench.load import Load, in_background
+from bench.usage import disk_mb, proc_field
+from launcher.node import Node
+from launcher.processes import Failure, output_of, say, temporary_processes
+
+from . import streams
+from .pods import PREFIX
+from .results import Results, number
+from .rows import Figures
+
+NODES = 3
+PODS = 2_000
+UPDATES_PER_SECOND = 10
+LEASES = 3
+# The interval of the Kubernetes API server.
+COMPACTION_INTERVAL = "5m"
+LIST_INTERVAL = "1m"
+SAMPLE_SECONDS = 5
+SAMPLES_PER_REPORT = 60
+PERIODS = 4
+FINDING = re.compile(r'^quorate_findings\{code="([^"]+)".*\} 1$', re.MULTILINE)
+
+
+@dataclass
+class Observed:
+    """A cluster under load, and what has been seen of it."""
+
+    cluster: MeasuredCluster
+    load: Load
+    watches: list[streams.Stream]
+    first_term: int
+    samples: list[dict[str, float]] = field(default_factory=list)
+    findings: set[str] = field(default_factory=set)
+
+    def sample(self) -> None:
+        """Records the largest value among the nodes."""
+        pids = self.cluster.pids
+        self.samples.append(
+            {
+                "anonymous memory, MB": max(proc_field(pid, "status", "RssAnon") for pid in pids) * 1024 / 1e6,
+                "open files": max(len(os.listdir(f"/proc/{pid}/fd")) for pid in pids),
+                "disk, MB": max(disk_mb(node.data) for node in self.cluster.nodes),
+            }
+        )
+        for node in self.cluster.nodes:
+            for code in set(FINDING.findall(node.client().call_once("GET", "/metrics").text)) - self.findings:
+                say(f"  {node.name} reports {code}")
+                self.findings.add(code)
+
+    def figures(self) -> Figures:
+        yield from peaks(self.samples)
+        yield "elections", _term(self.cluster) - self.first_term
+        yield "ended watches", sum(watch.has_ended for watch in self.watches)
+        yield "kinds of findings", len(self.findings)
+        self.load.interrupt()
+        yield "failed requests", self.load.result()["errors"]
+
+
+def peaks(samples: list[dict[str, float]]) -> Figures:
+    """The peak of each quantity in each period. Compactions make single samples rise and fall."""
+    for title in samples[0]:
+        for period in range(PERIODS):
+            part = samples[len(samples) * period // PERIODS : len(samples) * (period + 1) // PERIODS]
+            yield f"peak in period {period + 1} of {PERIODS}: {title}", max(sample[title] for sample in part)
+
+
+def run(commands: dict[str, list[str]], client: Path, args: Namespace, results: Results) -> bool:
+    with ExitStack() as stack:
+        sides = {side: stack.enter_context(_under_load(command, client)) for side, command in commands.items()}
+        started = time.monotonic()
+        for count in range(1, args.minutes * 60 // SAMPLE_SECONDS + 1):
+            time.sleep(max(0, started + count * SAMPLE_SECONDS - time.monotonic()))
+            for side, observed in sides.items():
+                if observed.load.has_ended():
+                    raise Failure(f"the load on {results.titles[side]} has ended")
+                observed.sample()
+                if count % SAMPLES_PER_REPORT == 0:
+                    values = "; ".join(f"{title}: {number(value)}" for title, value in observed.samples[-1].items())
+                    say(f"{results.titles[side]} after {count * SAMPLE_SECONDS // 60} min: {values}")
+        for side, observed in sides.items():
+            say(f"steady: {results.titles[side]}")
+            for title, value in observed.figures():
+                results.add("steady", title, side, value)
+    return True
+
+
+@contextmanager
+def _under_load(command: list[str], client: Path) -> Iterator[Observed]:
+    with temporary_processes("bench") as processes:
+        nodes = [Node.on_free_ports(f"n{index + 1}", processes) for index in range(NODES)]
+        cluster = MeasuredCluster(processes, command, nodes, client)
+        cluster.start()
+        pods = ["--pods", PODS, "--prefix", PREFIX]
+        output_of(cluster.command("bench", "kube", "create", *pods))
+        # The load outlasts the run, which interrupts it.
+        pace = ["--rate", UPDATES_PER_SECOND, "--total", 1 << 40, "--list-every", LIST_INTERVAL, "--compact-every", COMPACTION_INTERVAL]
+        with (
+            cluster.renewing_leases(LEASES),
+            # The watches of the load resume after an error, so they would not show that a node has ended them.
+            streams.opened([node.client_port for node in nodes], "Watch/Watch", reads=True) as watches,
+            in_background(cluster.command("bench", "kube", "update", *pods, *pace)) as load,
+        ):
+            streams.watch_prefix(watches, PREFIX)
+            load.skip_phase()
+            yield Observed(cluster, load, watches, _term(cluster))
+
+
+def _term(cluster: MeasuredCluster) -> int:
+    return max(int(node.call("maintenance/status", {}).json()["raftTerm"]) for node in cluster.nodes)
