@@ -203,8 +203,6 @@ async fn the_rules_of_other_requests_apply() {
     let mut watch = Socket::open(address, "/v3/watch").await;
     watch.ask(WATCH).await;
     let is_told = async move {
-        let progress = watch.hear().await;
-        assert_eq!(progress.to_string(), r#"{"result":{}}"#);
         assert_eq!(watch.hear().await["error"]["http_code"], 503);
         assert_eq!(watch.closed().await, CloseCode::Normal);
     };

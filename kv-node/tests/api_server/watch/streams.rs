@@ -122,6 +122,29 @@ async fn a_stream_outlives_its_requests_and_ends_with_the_node() {
 }
 
 #[tokio::test]
+async fn at_shutdown_unrequested_progress_goes_only_to_watches_that_could_not_resume() {
+    let server = Server::start().await;
+    let mut talk = Talk::begin(server.url("")).await;
+    talk.create(of("idle")).await;
+    talk.create(of("changed")).await;
+    talk.put("changed", "1").await;
+    talk.hear().await;
+    talk.put("other", "1").await;
+    // The second watch would resume at exactly this revision.
+    talk.compact(2).await;
+    talk.create(of("new")).await;
+    talk.put("other", "2").await;
+    let began = talk.began;
+    let responses = tokio::spawn(talk.answers.collect::<Vec<_>>());
+    server.stop().await;
+    let responses = responses.await.unwrap().into_iter().flatten();
+    let progress: Vec<_> = responses
+        .map(|response| (response.watch_id, response.header.unwrap().revision - began))
+        .collect();
+    assert_eq!(progress, [(0, 3)]);
+}
+
+#[tokio::test]
 async fn without_a_leader_watches_that_require_one_are_refused_and_others_stay_open() {
     let server = Server::start_without_quorum().await;
     let watch = |needs_leader: bool| {
@@ -151,8 +174,6 @@ async fn without_a_leader_watches_that_require_one_are_refused_and_others_stay_o
     assert!(created.created && !created.canceled);
     // The simulation checks that the watch outlasts the outage. Here, only the shutdown ends it.
     server.stop().await;
-    let progress = answers.message().await.unwrap().unwrap();
-    assert_eq!((progress.watch_id, progress.events.len()), (created.watch_id, 0));
     assert_eq!(
         answers.message().await.unwrap_err().message(),
         "etcdserver: server stopped"

@@ -70,6 +70,8 @@ fn in_gos_words(error: &ApiError) -> String {
 struct Served {
     key: WatchKey,
     start_revision: i64,
+    /// The revision in the response that confirmed the watch.
+    created_revision: i64,
     answering: Answering,
     progress_notify: bool,
     /// No event has been sent since the last progress report was due.
@@ -83,6 +85,15 @@ impl Served {
     /// an earlier one, for example from a member that is behind, would bring it events from before its start.
     fn accepts_progress(&self, revision: i64) -> bool {
         self.start_revision <= revision + 1
+    }
+
+    /// The revision at which etcd's client would resume the watch, if it has received no progress notification.
+    fn resume_revision(&self) -> i64 {
+        let first = match self.start_revision {
+            0 => self.created_revision,
+            start => start,
+        };
+        first.max(self.last_event + 1)
     }
 }
 
@@ -164,14 +175,10 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                     WATCHES.progress.record(began.elapsed());
                 }
                 Happened::Notified(Err(fault)) => {
-                    self.report_final_progress();
+                    self.report_final_progress(|_| true);
                     self.end(ApiError::from(fault).into());
                 }
-                Happened::Ending(why) => {
-                    self.queue_waiting_notifications();
-                    self.report_final_progress();
-                    self.end(why.into());
-                }
+                Happened::Ending(why) => self.close(why),
             }
         }
         if self.answers.is_empty() {
@@ -179,6 +186,20 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         }
         let answers = std::mem::take(&mut self.answers);
         Some(Ok(Batch { answers, is_late }))
+    }
+
+    /// Ends the stream after its remaining events and progress notifications.
+    ///
+    /// Programs do not expect notifications that they have not requested: Kubernetes, for example, passes them on as bookmarks. So a watch
+    /// gets one only if it could not be resumed otherwise. A member that has fallen behind may not know the latest compaction.
+    fn close(&mut self, why: ApiError) {
+        let is_behind = matches!(why, ApiError::CatchingUp);
+        let compacted = self.session.node().store().compacted();
+        self.queue_waiting_notifications();
+        self.report_final_progress(|served| {
+            served.progress_notify || is_behind || served.resume_revision() < compacted
+        });
+        self.end(why.into());
     }
 
     fn end(&mut self, status: Status) {
@@ -302,6 +323,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         let served = Served {
             key,
             start_revision: create.start_revision,
+            created_revision: revision,
             answering: Answering { view, fragment_bytes },
             progress_notify: create.progress_notify,
             is_quiet: true,
@@ -377,10 +399,10 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         }
     }
 
-    /// Reports progress to every watch before the server ends the stream. etcd's client resumes at the last revision that it was told, so
-    /// an idle watch would otherwise resume at one that may be compacted.
-    fn report_final_progress(&mut self) {
-        for (id, served) in &self.watches {
+    /// Reports progress to the watches that need it before the server ends the stream. etcd's client resumes at the last revision that it
+    /// was told, so an idle watch would otherwise resume at one that may be compacted.
+    fn report_final_progress(&mut self, needs_it: impl Fn(&Served) -> bool) {
+        for (id, served) in self.watches.iter().filter(|(_, served)| needs_it(served)) {
             // A client that has the event of that revision resumes after it anyway, and older Go clients would get it twice.
             if let Some(revision) = self.feed.progress(Some(served.key))
                 && served.accepts_progress(revision)
