@@ -223,7 +223,7 @@ fn named(zone: &TimeZone, on_clock: DateTime, name: &str) -> Option<Timestamp> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::{path::Path, time::Duration};
 
     use super::*;
 
@@ -272,7 +272,6 @@ mod tests {
             "2026-03-01 1330 UTC",
             "1 Mar 26 13:30 UTC",
             "2026-03-02 14:30 +0100 -1 day",
-            "TZ=\"Europe/Berlin\" 2026-03-01 14:30",
         ] {
             for zone in [None, Some(BERLIN), Some("EST5")] {
                 assert_eq!(
@@ -281,6 +280,25 @@ mod tests {
                     "{text} in {zone:?}"
                 );
             }
+        }
+    }
+
+    #[test]
+    fn regions_come_from_the_time_zone_database() {
+        let need = quorate_needs::Need {
+            what: "the time zone database",
+            cure: "install the Debian package tzdata",
+        };
+        // Checked without jiff, so that a build that cannot read the database fails.
+        if !need.is_met(Path::new("/usr/share/zoneinfo/Europe/Berlin").exists()) {
+            return;
+        }
+        for zone in [None, Some(BERLIN), Some("EST5")] {
+            assert_eq!(
+                read_in(zone, "TZ=\"Europe/Berlin\" 2026-03-01 14:30"),
+                at("2026-03-01T13:30:00Z"),
+                "in {zone:?}"
+            );
         }
     }
 
