@@ -292,9 +292,24 @@ mod tests {
 
     const BYTES: u64 = 4 * GIVEN_BACK_BYTES + 1;
 
+    /// Whether an open file in `dir` has no links once it is deleted. On fuse-overlayfs, a storage driver of Docker and Podman, it keeps one.
+    fn reports_deletions(dir: &Path) -> bool {
+        let need = quorate_needs::Need {
+            what: "a file system that reports the deletion of an open file",
+            cure: "set TMPDIR to a directory on ext4, XFS or tmpfs",
+        };
+        let path = dir.join("probe");
+        let file = File::create(&path).unwrap();
+        fs::remove_file(&path).unwrap();
+        need.is_met(file.metadata().unwrap().nlink() == 0)
+    }
+
     #[test]
     fn a_file_that_was_deleted_is_not_durable() {
         let dir = tempfile::tempdir().unwrap();
+        if !reports_deletions(dir.path()) {
+            return;
+        }
         let file = RealDisk::new(dir.path()).unwrap().create("segment").unwrap();
         file.write_all_at(b"entry", 0).unwrap();
         file.sync_data().unwrap();
@@ -328,6 +343,9 @@ mod tests {
         let mut end = [0; 3];
         reader.read_exact_at(&mut end, BYTES - 3).unwrap();
         assert_eq!(&end, b"end");
+        if !reports_deletions(dir.path()) {
+            return;
+        }
         drop(reader);
         let until = Instant::now() + Duration::from_secs(30);
         while room.metadata().unwrap().len() > GIVEN_BACK_BYTES {
