@@ -28,9 +28,10 @@ RUN mkdir -p /out/data \
     && chmod 0755 /out/quorate
 
 FROM ${RUNTIME}
-# For https URLs with public certificates. Debian's image lacks the package; that of scripts/base-images has it.
+# Certificates are needed for https URLs, and time zones because TZ would otherwise be read as UTC. Debian's image lacks the
+# certificates; that of scripts/base-images has both.
 RUN [ -s /etc/ssl/certs/ca-certificates.crt ] \
-    || { apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/*; }
+    || { apt-get update && apt-get install -y --no-install-recommends ca-certificates tzdata && rm -rf /var/lib/apt/lists/*; }
 COPY --from=builder /out/quorate /usr/local/bin/quorate
 # etcd's image has no entrypoint, so commands that were written for it begin with the program. Without a command, a node
 # runs. Its defaults are variables, because flags would override the container's ETCD_… and QUORATE_… variables.

@@ -20,9 +20,10 @@ RUN mkdir -p /out/bin /out/data /out/secrets \
             && cp target/release/quorate target/release/shop target/release/library /out/bin/; fi
 
 FROM ${RUNTIME}
-# For https URLs with public certificates. Debian's image lacks the package; that of scripts/base-images has it.
+# Certificates are needed for https URLs, and time zones because TZ would otherwise be read as UTC. Debian's image lacks the
+# certificates; that of scripts/base-images has both.
 RUN [ -s /etc/ssl/certs/ca-certificates.crt ] \
-    || { apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/*; }
+    || { apt-get update && apt-get install -y --no-install-recommends ca-certificates tzdata && rm -rf /var/lib/apt/lists/*; }
 COPY --from=builder /out/bin/ /usr/local/bin/
 COPY --chown=10001:10001 examples/library/public/ /usr/local/share/library/
 # Volumes that are mounted here belong to the user that runs the services.

@@ -374,6 +374,14 @@ fn build(image: &str, dockerfile: &str, binaries: &[&str]) {
     let without_commit = version.split(" (").next().unwrap();
     assert_eq!(without_commit, concat!("kv-client ", env!("CARGO_PKG_VERSION")));
     has_ca_certificates(image);
+    has_time_zones(image);
+}
+
+/// Without the time zone database, a local time would be read as UTC, and `revert` would choose the wrong hour.
+fn has_time_zones(image: &str) {
+    let date = ["run", "--rm", "--env=TZ=Asia/Tokyo", "--entrypoint=date"];
+    let offset = docker(&[&date[..], &[image, "+%z"]].concat());
+    assert_eq!(offset, "+0900", "the base image lacks tzdata");
 }
 
 fn base_images() -> Command {
