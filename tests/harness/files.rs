@@ -24,6 +24,8 @@ pub(crate) fn open(path: &Path) {
 }
 
 /// All files and directories, from `path` down, that are accessible to users other than the owner.
+///
+/// Stop the nodes that use `path` first, because a running node can delete a file after it has been listed.
 pub(crate) fn open_to_others(path: &Path) -> Vec<PathBuf> {
     let metadata = fs::symlink_metadata(path).unwrap();
     let mut open = Vec::new();

@@ -111,6 +111,7 @@ async fn a_backup_is_started_by_the_command_that_restoring_it_prints() {
         dir.path().join(data).join("wal").exists(),
         "the node uses the restored directory"
     );
+    node.kill();
     for private in ["backup.db", data] {
         assert_eq!(open_to_others(&dir.path().join(private)), [] as [&Path; 0]);
     }
