@@ -72,6 +72,16 @@ class Values(unittest.TestCase):
             self.assertIn(expected, prepare)
         self.assertIn("restore.quorate", node)
 
+    def test_every_container_has_one_temporary_directory(self) -> None:
+        all_pods = "balancer.enabled=true,webapp.enabled=true,disasterRecovery.enabled=true"
+        own_mount = "extraVolumeMounts[0].name=own,extraVolumeMounts[0].mountPath=/tmp"
+        restore = "startFromArchive.enabled=true,startFromArchive.url=s3://b/q,startFromArchive.to=5"
+        for values in [all_pods, f"{all_pods},{own_mount}", f"{all_pods},{own_mount},{restore}"]:
+            done = install(values)
+            containers = done.stdout.split("imagePullPolicy:")[1:]
+            self.assertEqual([container.count("mountPath: /tmp") for container in containers], [1] * 6, done.stderr)
+            self.assertEqual(done.stdout.count("{name: quorate-tmp, emptyDir: {}}"), 4)
+
     def test_at_every_size_the_founders_are_a_majority_and_know_all_pods(self):
         for size in range(14):
             rendered = install(f"replicaCount={size}").stdout

@@ -9,6 +9,8 @@ patches:
       metadata: {name: any}
       spec:
         template:
+          metadata:
+            annotations: {cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp}
           spec:
             automountServiceAccountToken: false
             # Kubernetes would set variables such as QUORATE_PORT, which look like settings.
@@ -37,3 +39,7 @@ patches:
                   allowPrivilegeEscalation: false
                   readOnlyRootFilesystem: true
                   capabilities: {drop: [ALL]}
+                volumeMounts:
+                  - {name: tmp, mountPath: /tmp}
+            volumes:
+              - {name: tmp, emptyDir: {}}

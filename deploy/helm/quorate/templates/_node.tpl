@@ -153,6 +153,7 @@ env:
 {{- end }}
 volumeMounts:
   - {name: data, mountPath: /var/lib/quorate}
+  {{- include "quorate.tmpMount" ($archive.enabled | ternary .Values.extraVolumeMounts list) | nindent 2 }}
   {{- if .Values.startFromSnapshot.enabled }}
   - {name: snapshot, mountPath: /snapshot, readOnly: true}
   {{- else if and $archive.enabled .Values.extraVolumeMounts }}
@@ -176,11 +177,13 @@ startupProbe: {exec: {command: [test, -e, /run/users/ready]}, periodSeconds: 1, 
 volumeMounts:
   - {name: passwords, mountPath: /passwords, readOnly: true}
   - {name: users, mountPath: /run/users}
+  {{- include "quorate.tmpMount" list | nindent 2 }}
   {{- include "quorate.clientTlsMount" . | nindent 2 }}
 {{- end }}
 
 {{- define "quorate.nodeVolumes" -}}
 {{- $auth := .Values.auth -}}
+{{ include "quorate.tmpVolume" . }}
 {{ include "quorate.clientTlsVolume" (list . true) }}
 {{- if include "quorate.hasCertificates" $auth.peer }}
 - name: peer-certs

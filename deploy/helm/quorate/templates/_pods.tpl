@@ -4,9 +4,11 @@
 {{- define "quorate.podMetadata" -}}
 {{- $root := first . }}{{ $part := index . 2 -}}
 {{- $selector := include "quorate.selector" (list $root (index . 1)) | fromYaml -}}
+{{- /* The cluster autoscaler would otherwise keep every machine that has a pod with an emptyDir. */ -}}
+{{- $evictable := dict "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "quorate-tmp" -}}
 metadata:
   labels: {{- include "quorate.merged" (list $root $selector $part.podLabels $root.Values.commonLabels) | nindent 4 }}
-  annotations: {{- include "quorate.merged" (list $root $part.podAnnotations (index . 3)) | nindent 4 }}
+  annotations: {{- include "quorate.merged" (list $root $part.podAnnotations (index . 3) $evictable) | nindent 4 }}
 {{- end }}
 
 {{/* (list $ PORT) */}}
@@ -56,6 +58,20 @@ imagePullSecrets:
 image: "{{ $name }}{{ with $image.digest }}@{{ . }}{{ else }}:{{ $image.tag | default $root.Chart.AppVersion }}{{ end }}"
 imagePullPolicy: {{ $image.pullPolicy }}
 {{ include "quorate.securityContext" (list $root (index . 1) "containerSecurityContext") }}
+{{- end }}
+
+{{/* The root file system is read-only. Temporary files can be as large as a backup, so they are kept on disk. */}}
+{{- define "quorate.tmpVolume" -}}
+- {name: quorate-tmp, emptyDir: {}}
+{{- end }}
+
+{{/* Takes the user's mounts for the container. One at /tmp takes precedence, because Kubernetes rejects duplicates. */}}
+{{- define "quorate.tmpMount" -}}
+{{- $paths := list -}}
+{{- range . }}{{ $paths = append $paths (clean (toString .mountPath)) }}{{ end -}}
+{{- if not (has "/tmp" $paths) -}}
+- {name: quorate-tmp, mountPath: /tmp}
+{{- end }}
 {{- end }}
 
 {{/* (list $ NAME): runs a script of the folder files. Kubernetes expands $(NAME) in commands, and turns $$ into $. */}}

@@ -33,11 +33,13 @@ spec:
                 {{- include "quorate.login" (list . "root" "ETCDCTL_") | nindent 16 }}
               volumeMounts:
                 - {name: backups, mountPath: {{ quote $job.snapshotsDir }}, subPath: {{ tpl $claim.subPath . | quote }}}
+                {{- include "quorate.tmpMount" list | nindent 16 }}
                 {{- include "quorate.clientTlsMount" . | nindent 16 }}
           volumes:
             - name: backups
               persistentVolumeClaim: {claimName: {{ tpl $claim.existingClaim . | default (print $name "-backup") | quote }}}
             {{- include "quorate.clientTlsVolume" (list . false) | nindent 12 }}
+            {{- include "quorate.tmpVolume" . | nindent 12 }}
 {{- if not $claim.existingClaim }}
 ---
 apiVersion: v1

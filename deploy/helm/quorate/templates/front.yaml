@@ -64,10 +64,12 @@ spec:
           resources: {{ toJson $part.resources }}
           livenessProbe: {httpGet: {path: /livez, port: metrics}, periodSeconds: 5, timeoutSeconds: 3, failureThreshold: 6}
           readinessProbe: {httpGet: {path: /readyz, port: metrics}, periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 2}
-      {{- with include "quorate.clientTlsVolume" (list $ $isBalancer) }}
-          volumeMounts: {{- include "quorate.clientTlsMount" $ | nindent 12 }}
-      volumes: {{- nindent 8 . }}
-      {{- end }}
+          volumeMounts:
+            {{- include "quorate.tmpMount" list | nindent 12 }}
+            {{- include "quorate.clientTlsMount" $ | nindent 12 }}
+      volumes:
+        {{- include "quorate.tmpVolume" $ | nindent 8 }}
+        {{- include "quorate.clientTlsVolume" (list $ $isBalancer) | nindent 8 }}
 {{- if $.Values.pdb.create }}
 ---
 apiVersion: policy/v1

@@ -90,6 +90,7 @@ spec:
           {{- end }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/quorate}
+            {{- include "quorate.tmpMount" .Values.extraVolumeMounts | nindent 12 }}
             {{- include "quorate.clientTlsMount" . | nindent 12 }}
             {{- if include "quorate.hasCertificates" .Values.auth.peer }}
             - {name: peer-certs, mountPath: /certs/peer, readOnly: true}
@@ -106,9 +107,7 @@ spec:
         {{- with .Values.sidecars }}
         {{- include "quorate.render" (list $ .) | nindent 8 }}
         {{- end }}
-      {{- with include "quorate.nodeVolumes" . | trim }}
-      volumes: {{- nindent 8 . }}
-      {{- end }}
+      volumes: {{- include "quorate.nodeVolumes" . | nindent 8 }}
   {{- if or .Values.persistence.enabled .Values.extraVolumeClaimTemplates }}
   volumeClaimTemplates:
     {{- with .Values.persistence }}

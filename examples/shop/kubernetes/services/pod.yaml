@@ -4,6 +4,8 @@ kind: Any
 metadata: {name: any}
 spec:
   template:
+    metadata:
+      annotations: {cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp}
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -29,3 +31,7 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - {name: tmp, emptyDir: {}}
