@@ -4,13 +4,14 @@
 #   docker compose up                       three nodes; prints the addresses of the form and the console once they work
 #   docker compose scale kv-node=5          two more: they find the cluster and join it
 #   docker compose scale kv-node=3          two fewer: they leave it
+#   docker compose scale webapp=3           one more web app; the nodes stay as they are
 #   docker compose exec kv-node kv-client status    the client, in one of the nodes
 #   docker compose stop / down / up         the data stays, in one volume for all nodes
 #   docker compose down -v                  removes everything, including the data
 #   QUORATE_HEALTH=livez docker stack deploy -c docker-compose.yml quorate    on Swarm, see docs/start/compose.md
 #
-# Works with `docker compose` and docker-compose 1.29. There is no `version:`, because docker-compose 1.29 would then
-# ignore `deploy.replicas`.
+# Works with `docker compose`, docker-compose 1.29 and podman-compose. For `deploy.replicas` to apply, 1.29 needs a file
+# without `version:`, and podman-compose needs `mode: replicated`.
 
 x-quorate: &quorate
   image: ${QUORATE_IMAGE:-quorate}
@@ -19,6 +20,9 @@ x-quorate: &quorate
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+  # Scaling a service resets those that it depends on to the number of replicas in this file. The servers therefore
+  # do not depend on each other. They can start and stop in any order.
+  depends_on: [image]
 
 x-check: &check
   interval: 3s
@@ -27,10 +31,19 @@ x-check: &check
   retries: 3
 
 services:
+  # Pulls or builds the image for all services, because concurrent builds of one image collide.
+  image:
+    <<: *quorate
+    build: .
+    depends_on: []
+    # The container stays idle, because Compose 2 fails on a dependency that has ended or has no container.
+    entrypoint: [sh, -c, 'trap "exit 0" TERM; sleep infinity & wait']
+    healthcheck:
+      <<: *check
+      test: ["CMD", "true"]
+
   kv-node:
     <<: *quorate
-    # Only here, because concurrent builds of one image collide. The other services depend on this one.
-    build: .
     environment:
       USE_CONTAINER_NAME: "true"
     # All replicas have the same command. Each derives its name and addresses from its container, and `kv-node` resolves
@@ -50,20 +63,23 @@ services:
       - --min-voters=${QUORATE_BOOTSTRAP_EXPECT:-3}
       - --reap-after=${QUORATE_REAP_AFTER:-10m}
     deploy:
+      mode: replicated
       replicas: 3
       # For Swarm: the name resolves to every node, not to a virtual IP address.
       endpoint_mode: dnsrr
     # All replicas on a machine share one volume. Each locks its own directory in it.
     volumes:
       - data:/var/lib/quorate
+      - kv-node-tmp:/tmp
     healthcheck:
       <<: *check
       test: ["CMD", "quorate", "health", "http://127.0.0.1:2381/${QUORATE_HEALTH:-readyz}"]
 
   loadbalancer:
     <<: *quorate
-    # NAME:PASSWORD, if authentication is enabled: see docs/operating/authentication.md.
     environment:
+      QUORATE_CONSOLE_PORT: ${QUORATE_KV_PORT:-2379}
+      # NAME:PASSWORD, if authentication is enabled: see docs/operating/authentication.md.
       QUORATE_USER: ${QUORATE_BALANCER_USER:-}
     command:
       - balancer
@@ -76,7 +92,8 @@ services:
       - "${QUORATE_BIND:-127.0.0.1}:${QUORATE_HTTP_PORT:-8080}:8080"
       - "${QUORATE_BIND:-127.0.0.1}:${QUORATE_KV_PORT:-2379}:2379"
       - "${QUORATE_BIND:-127.0.0.1}:${QUORATE_STATS_PORT:-8404}:8404"
-    depends_on: [kv-node]
+    volumes:
+      - loadbalancer-tmp:/tmp
     healthcheck:
       <<: *check
       test: ["CMD", "quorate", "health", "http://127.0.0.1:8404/${QUORATE_HEALTH:-readyz}"]
@@ -93,8 +110,10 @@ services:
       - --advertise=auto
       - --console=http://:${QUORATE_KV_PORT:-2379}/console/
     deploy:
+      mode: replicated
       replicas: 2
-    depends_on: [loadbalancer]
+    volumes:
+      - webapp-tmp:/tmp
     healthcheck:
       <<: *check
       test: ["CMD", "quorate", "health", "http://127.0.0.1:3000/${QUORATE_HEALTH:-readyz}"]
@@ -113,9 +132,18 @@ services:
         echo "Register a name: http://127.0.0.1:${QUORATE_HTTP_PORT:-8080}/";
         echo "See the cluster: http://127.0.0.1:${QUORATE_KV_PORT:-2379}/console/";
         sleep infinity & wait
-    depends_on: [webapp]
+    volumes:
+      - console-tmp:/tmp
+    # Before Compose 5.0.2, `up --wait` fails if a health check is disabled. This one does not request the form, because
+    # that would take turns away from visitors in the balancer's rotation.
     healthcheck:
-      disable: true
+      <<: *check
+      test: ["CMD", "quorate", "health", "http://loadbalancer:8404/${QUORATE_HEALTH:-readyz}"]
 
 volumes:
   data:
+  # The root file systems are read-only, and temporary files can be as large as a backup, which is too much for a tmpfs.
+  kv-node-tmp:
+  loadbalancer-tmp:
+  webapp-tmp:
+  console-tmp:

@@ -3,6 +3,8 @@
 x-common: &common
   image: ${LIBRARY_IMAGE:-quorate-examples}
   restart: unless-stopped
+  # No service depends on one that can be scaled, because Compose would reset that one to its number of replicas in this file.
+  depends_on: [image]
 
 x-service: &service
   <<: *common
@@ -10,15 +12,20 @@ x-service: &service
     STORE: http://balancer:2379
     BALANCER: http://balancer:8080
     LISTEN: 0.0.0.0:3000
-  depends_on: [balancer]
 
 services:
-  node:
+  # Pulls or builds the image for all services, because concurrent builds of one image collide.
+  image:
     <<: *common
-    # Only here, because concurrent builds of one image collide. The other services depend on this one.
     build:
       context: ../..
       dockerfile: examples/Dockerfile
+    depends_on: []
+    # The container stays idle, because Compose 2 fails on a dependency that has ended or has no container.
+    entrypoint: [sh, -c, 'trap "exit 0" TERM; sleep infinity & wait']
+
+  node:
+    <<: *common
     command:
       - quorate
       - node
@@ -28,9 +35,12 @@ services:
       - --listen-peer-urls=http://0.0.0.0:2380
       - --bootstrap-expect=3
       - --join=node
+      - --leave-on-terminate
+      - --min-voters=3
     stop_grace_period: 30s
     volumes: ["data:/var/lib/quorate"]
     deploy:
+      mode: replicated
       replicas: 3
       endpoint_mode: dnsrr
 
@@ -45,7 +55,6 @@ services:
       - --access-log=-
     ports:
       - "${LIBRARY_BIND:-127.0.0.1}:${LIBRARY_PORT:-8080}:8080"
-    depends_on: [node]
 
   users:
     <<: *service

@@ -1,7 +1,7 @@
 # The shop in containers: three storage nodes, a balancer, and every service. Only the balancer can be reached from outside.
 #
 #   docker compose up                                  then open http://127.0.0.1:8080
-#   docker compose up --scale storefront=5             more hosts; see the top left of a page (cached for a second without a cookie)
+#   docker compose scale storefront=5                  more hosts; see the top left of a page (cached for a second without a cookie)
 #   docker compose run --rm setup cat /secrets/staff   the password of the user "staff" for http://127.0.0.1:8080/admin
 #   LOG_FORMAT=json docker compose up                  the services log JSON lines, with the ID of each request
 #   docker compose down -v                             removes everything, including all data
@@ -21,6 +21,8 @@ x-common: &common
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+  # No service depends on one that can be scaled, because Compose would reset that one to its number of replicas in this file.
+  depends_on: [image]
 
 x-service: &service
   <<: *common
@@ -35,12 +37,18 @@ x-service: &service
   depends_on: [setup]
 
 services:
-  node:
+  # Pulls or builds the image for all services, because concurrent builds of one image collide.
+  image:
     <<: *common
-    # Only here, because concurrent builds of one image collide. The other services depend on this one.
     build:
       context: ../..
       dockerfile: examples/Dockerfile
+    depends_on: []
+    # The container stays idle, because Compose 2 fails on a dependency that has ended or has no container.
+    entrypoint: [sh, -c, 'trap "exit 0" TERM; sleep infinity & wait']
+
+  node:
+    <<: *common
     command:
       - quorate
       - node
@@ -50,9 +58,12 @@ services:
       - --listen-peer-urls=http://0.0.0.0:2380
       - --bootstrap-expect=3
       - --join=node
+      - --leave-on-terminate
+      - --min-voters=3
     stop_grace_period: 30s
-    volumes: ["data:/var/lib/quorate"]
+    volumes: ["data:/var/lib/quorate", "node-tmp:/tmp"]
     deploy:
+      mode: replicated
       replicas: 3
       endpoint_mode: dnsrr
 
@@ -66,7 +77,7 @@ services:
       - --web-routes
       - --user=balancer
       - --password-file=/run/secrets/balancer
-    volumes: ["balancer:/run/secrets:ro"]
+    volumes: ["balancer:/run/secrets:ro", "balancer-tmp:/tmp"]
     ports:
       - "${SHOP_BIND:-127.0.0.1}:${SHOP_PORT:-8080}:8080"
     depends_on: [setup]
@@ -79,6 +90,7 @@ services:
     environment: &logs
       LOG_FORMAT: ${LOG_FORMAT:-text}
     volumes:
+      - setup-tmp:/tmp
       - setup:/secrets
       - balancer:/secrets/balancer
       - storefront:/secrets/storefront
@@ -91,48 +103,47 @@ services:
     deploy:
       restart_policy:
         condition: on-failure
-    depends_on: [node]
 
   storefront:
     <<: *service
     command: [shop, storefront]
-    volumes: ["storefront:/run/secrets:ro"]
-    deploy: {replicas: 2}
+    volumes: ["storefront:/run/secrets:ro", "storefront-tmp:/tmp"]
+    deploy: {mode: replicated, replicas: 2}
   admin:
     <<: *service
     command: [shop, admin]
-    volumes: ["admin:/run/secrets:ro"]
-    deploy: {replicas: 2}
+    volumes: ["admin:/run/secrets:ro", "admin-tmp:/tmp"]
+    deploy: {mode: replicated, replicas: 2}
   catalogue:
     <<: *service
     command: [shop, catalogue]
-    volumes: ["catalogue:/run/secrets:ro"]
-    deploy: {replicas: 2}
+    volumes: ["catalogue:/run/secrets:ro", "catalogue-tmp:/tmp"]
+    deploy: {mode: replicated, replicas: 2}
   catalogue-admin:
     <<: *service
     command: [shop, catalogue-admin]
-    volumes: ["catalogue-admin:/run/secrets:ro"]
+    volumes: ["catalogue-admin:/run/secrets:ro", "catalogue-admin-tmp:/tmp"]
   accounts:
     <<: *service
     command: [shop, accounts]
-    volumes: ["accounts:/run/secrets:ro"]
-    deploy: {replicas: 2}
+    volumes: ["accounts:/run/secrets:ro", "accounts-tmp:/tmp"]
+    deploy: {mode: replicated, replicas: 2}
   orders:
     <<: *service
     command: [shop, orders]
-    volumes: ["orders:/run/secrets:ro"]
-    deploy: {replicas: 2}
+    volumes: ["orders:/run/secrets:ro", "orders-tmp:/tmp"]
+    deploy: {mode: replicated, replicas: 2}
   payments:
     <<: *service
     command: [shop, payments]
-    volumes: ["payments:/run/secrets:ro"]
-    deploy: {replicas: 2}
+    volumes: ["payments:/run/secrets:ro", "payments-tmp:/tmp"]
+    deploy: {mode: replicated, replicas: 2}
 
   provider:
     <<: *common
     command: [shop, provider, --listen-provider=0.0.0.0:3900]
     environment: *logs
-    depends_on: [node]
+    volumes: ["provider-tmp:/tmp"]
 
 volumes:
   data:
@@ -145,3 +156,15 @@ volumes:
   accounts:
   orders:
   payments:
+  # The root file systems are read-only. Each service has its own /tmp, so that none can read the files of another.
+  node-tmp:
+  balancer-tmp:
+  setup-tmp:
+  storefront-tmp:
+  admin-tmp:
+  catalogue-tmp:
+  catalogue-admin-tmp:
+  accounts-tmp:
+  orders-tmp:
+  payments-tmp:
+  provider-tmp:
