@@ -11,6 +11,7 @@ mod leases;
 mod lives;
 mod locks;
 mod names;
+mod outside_writes;
 mod own_writes;
 mod registers;
 pub mod report;
@@ -23,19 +24,37 @@ mod watch;
 pub mod wire;
 
 use names::Names;
+use outside_writes::OutsideWrites;
 use revisions::Known;
 
 pub use history::{Answer, Outcome, Record, Reply, Request};
 pub use report::{Check, Report, Verdict};
 pub use settings::{Fault, Settings};
 
+/// For `quorate chaos`. Not a public API.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::outside_writes::OutsideWrites;
+    pub use crate::own_writes::BALANCER;
+    use crate::{Record, Report, Settings};
+
+    /// Like [`crate::check`], but attributes to other clients only the revisions that `outside` allows.
+    pub fn check(history: &[Record], settings: &Settings, outside: &OutsideWrites) -> Report {
+        crate::run_checkers(history, settings, outside)
+    }
+}
+
 /// Runs every checker that applies to the history.
 pub fn check(history: &[Record], settings: &Settings) -> Report {
+    run_checkers(history, settings, &OutsideWrites::default())
+}
+
+fn run_checkers(history: &[Record], settings: &Settings, outside: &OutsideWrites) -> Report {
     let count =
         |wanted: fn(&Outcome) -> bool| history.iter().filter(|record| wanted(&record.outcome)).count() as u64;
     let names = Names::of(history);
     let known = Known::of(history);
-    let revisions = revisions::check(history, &names, &known, settings);
+    let revisions = revisions::check(history, &names, &known, settings.strangers.then_some(outside));
     let replayed = revisions.replayed.as_ref();
 
     let mut checks = vec![coverage::check(history, settings)];

@@ -4,12 +4,18 @@ use std::collections::BTreeMap;
 
 use crate::{Check, Outcome, Record, Request, Verdict, history::ANY};
 
+/// The endpoint of a client that connects through the balancer, and can therefore reach any node.
+pub const BALANCER: &str = "the balancer";
+
 /// Part of the error for a read at a revision that the node has not reached yet.
 const FUTURE: &str = "future revision";
 
 pub(crate) fn check(history: &[Record]) -> Option<Check> {
     let mut nodes: BTreeMap<&str, Vec<&Record>> = BTreeMap::new();
-    for record in history.iter().filter(|record| record.endpoint != ANY) {
+    for record in history
+        .iter()
+        .filter(|record| record.endpoint != ANY && record.endpoint != BALANCER)
+    {
         nodes.entry(&record.endpoint).or_default().push(record);
     }
     let mut checked = 0;

@@ -15,7 +15,8 @@ pub(crate) use store::Change;
 use crate::call::CallResponse;
 use crate::history::Record;
 use crate::names::Names;
-use crate::{Check, Settings, Verdict};
+use crate::outside_writes::OutsideWrites;
+use crate::{Check, Verdict};
 use observed::Observed;
 use replay::{Failure, Replay};
 
@@ -30,7 +31,7 @@ pub(crate) fn check<'a>(
     history: &'a [Record],
     names: &'a Names,
     known: &Known,
-    settings: &Settings,
+    strangers: Option<&OutsideWrites>,
 ) -> Revisions<'a> {
     let past = |record: &Record| record.request.is_serializable() || record.request.as_of().is_some();
     let count = |of_past: bool| {
@@ -42,7 +43,7 @@ pub(crate) fn check<'a>(
     let mut order = Verdict::Ok;
     let mut past_reads = Verdict::Ok;
     let mut replayed = None;
-    match replay(history, names, known, settings, &past) {
+    match replay(history, names, known, strangers, &past) {
         Ok((all, past_failure)) => {
             replayed = Some(all);
             past_reads = past_failure.map_or(Verdict::Ok, Verdict::from);
@@ -75,7 +76,7 @@ fn replay<'a>(
     history: &'a [Record],
     names: &'a Names,
     known: &Known,
-    settings: &Settings,
+    strangers: Option<&OutsideWrites>,
     past: &impl Fn(&Record) -> bool,
 ) -> Result<(Replayed<'a>, Option<Failure>), Failure> {
     known::real_time(history, known).map_err(Failure::Violation)?;
@@ -85,7 +86,7 @@ fn replay<'a>(
         names,
         known,
         writers: &writers,
-        strangers: settings.strangers,
+        strangers,
         checks_lock_order: true,
         checks_lease_expiry: true,
         observed: Observed::of(history, names),

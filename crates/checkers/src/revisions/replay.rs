@@ -16,6 +16,7 @@ use super::store::{Change, Difference, Store};
 use crate::call::{Call, CallResponse, Span};
 use crate::history::{Record, Reply, Request};
 use crate::names::{Id, Names};
+use crate::outside_writes::OutsideWrites;
 use crate::report::Verdict;
 
 /// Revisions that are replayed after the first contradiction before giving up: per revision of the history, and
@@ -60,7 +61,8 @@ pub(super) struct Replay<'r, 'a> {
     pub(super) names: &'a Names,
     pub(super) known: &'r Known,
     pub(super) writers: &'r HashMap<u64, usize>,
-    pub(super) strangers: bool,
+    /// The writes of clients outside the history, if there are such clients.
+    pub(super) strangers: Option<&'r OutsideWrites>,
     /// Whether the owner of a lock must have the oldest key of that lock.
     pub(super) checks_lock_order: bool,
     /// Whether a lease must not end early.
@@ -109,7 +111,7 @@ impl<'a> Replay<'_, 'a> {
         let mut run = Run {
             replay: self,
             makers: Makers::of(self.history, self.known, &traces, self.checks_lease_expiry),
-            strangers_until: if self.strangers { u64::MAX } else { base },
+            strangers_until: base,
             reads,
             traces,
             store: Store::new(self.names),
@@ -217,7 +219,7 @@ struct Choice {
 struct Run<'r, 'a> {
     replay: &'r Replay<'r, 'a>,
     makers: Makers<'a>,
-    /// The last revision that a client outside the history could have created.
+    /// Any revision up to this one can predate the history.
     strangers_until: u64,
     reads: Vec<(u64, usize)>,
     traces: HashMap<u64, Vec<Trace<'a>>>,
@@ -401,7 +403,11 @@ impl<'a> Run<'_, 'a> {
         let traces = self.traces.get(&revision).map_or(&[][..], Vec::as_slice);
         let by_ns = self.replay.known.since(revision);
         let mut makers = self.makers.of_revision(revision, by_ns, traces, &self.store);
-        if traces.is_empty() && revision <= self.strangers_until {
+        let may_be_outside = self
+            .replay
+            .strangers
+            .is_some_and(|writes| writes.may_include(revision));
+        if traces.is_empty() && (revision <= self.strangers_until || may_be_outside) {
             makers.insert(0, Maker::Stranger(revision));
         }
         makers.retain(|maker| !self.used.contains(maker));
