@@ -12,12 +12,14 @@ use kv_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, Watch
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
-use crate::{Client, Error, Lease, WatchItem};
+use crate::{Client, Error, Lease, LeaseLoss, WatchItem};
 
 /// TTL of the lease in seconds: a dead instance stays listed for this long.
 const TTL_S: i64 = 5;
 /// Pause after a failed attempt.
 const PAUSE: Duration = Duration::from_millis(500);
+/// Pause while the store is unavailable. The failed call has already backed off, and visitors may be waiting.
+const PAUSE_IN_OUTAGE: Duration = Duration::from_millis(50);
 /// Pause after a refusal, which lasts until an administrator acts. Each attempt may be a login, which is expensive for the store.
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(5);
 /// Limit for deleting the key when the program stops.
@@ -147,17 +149,45 @@ impl Announcement {
 
     /// Writes the key whenever it is lost. Never returns.
     async fn stay(&self, client: &Client, mut lease: Option<Lease>) {
-        let key = self.key();
         loop {
-            if let Some(lease) = lease {
-                tokio::select! {
-                    lost = lease.lost() => tracing::warn!(key, "{lost}; announcing the instance again"),
-                    () = self.overwritten(client) => {
-                        tracing::warn!(key, "the announcement was deleted or changed; writing it again");
-                    }
-                }
+            lease = match lease {
+                Some(lease) => self.hold(client, lease).await,
+                None => self.enter(client, |_| false).await.ok(),
+            };
+        }
+    }
+
+    /// Waits until the announcement may be lost. Returns its lease if that turns out to have survived.
+    async fn hold(&self, client: &Client, lease: Lease) -> Option<Lease> {
+        let key = self.key();
+        let loss = tokio::select! {
+            loss = lease.lost() => loss,
+            () = self.overwritten(client) => {
+                tracing::warn!(key, "the announcement was deleted or changed; writing it again");
+                return None;
             }
-            lease = self.enter(client, |_| false).await.ok();
+        };
+
+        tracing::warn!(key, "{loss}; announcing the instance again");
+        match loss {
+            LeaseLoss::Ended => None,
+            LeaseLoss::Unconfirmed => self.resume(client, lease.id()).await,
+        }
+    }
+
+    /// Renews a lease as soon as the store responds. Leases survive an outage of the store, and a store that is out of
+    /// space renews them but grants no new ones.
+    async fn resume(&self, client: &Client, id: i64) -> Option<Lease> {
+        loop {
+            match client.keep_alive(id).await {
+                Ok(lease) => {
+                    tracing::info!(key = self.key, "renewed the lease of the announcement");
+                    return Some(lease);
+                }
+                Err(Error::LeaseLost(_)) => return None,
+                Err(error) if error.is_refusal() => return None,
+                Err(error) => sleep(pause_after(&error)).await,
+            }
         }
     }
 
@@ -202,7 +232,7 @@ impl Announcement {
         }
     }
 
-    /// Returns false if the store does not contain this announcement. Otherwise returns true once the key changes.
+    /// Returns false if the store does not contain this announcement. Otherwise returns true once the key may have changed.
     async fn is_announced(&self, client: &Client) -> Result<bool, Error> {
         let read = client
             .range(RangeRequest {
@@ -221,7 +251,8 @@ impl Announcement {
             })
             .await?;
         while let Some(item) = changes.next().await {
-            if let WatchItem::Events { .. } = item? {
+            // A store that was restored during an interruption has no event for the keys that it lacks.
+            if let WatchItem::Events { .. } | WatchItem::Resumed { .. } = item? {
                 break;
             }
         }
@@ -247,7 +278,7 @@ impl Announcement {
             } else {
                 tracing::warn!(%error, "cannot announce this instance yet");
             }
-            sleep(if is_refusal { PAUSE_AFTER_REFUSAL } else { PAUSE }).await;
+            sleep(pause_after(&error)).await;
         }
     }
 
@@ -262,6 +293,14 @@ impl Announcement {
         };
         client.put(put).await?;
         Ok(lease)
+    }
+}
+
+fn pause_after(error: &Error) -> Duration {
+    match error {
+        Error::NoQuorum { .. } | Error::Timeout { .. } => PAUSE_IN_OUTAGE,
+        _ if error.is_refusal() => PAUSE_AFTER_REFUSAL,
+        _ => PAUSE,
     }
 }
 

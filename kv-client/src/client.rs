@@ -1,6 +1,7 @@
 //! The client and its key-value calls. Each call documents when it is retried.
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
@@ -60,6 +61,32 @@ pub fn client_with(config: Config, options: Options) -> Result<Client, Error> {
     Client::with(config, options)
 }
 
+/// A client of the one node at `address`, which shares the settings and the token of `client`. `endpoint` says whether to
+/// use TLS, and for which name.
+///
+/// # Errors
+/// [`Error::InvalidEndpoint`].
+pub fn client_of_node(client: &Client, endpoint: &str, address: SocketAddr) -> Result<Client, Error> {
+    let connection = Connection::new(Endpoint::parse(endpoint)?, &client.inner.dialer).with_address(address);
+    let auth = Arc::clone(client.pool().auth());
+    Ok(client.with_pool(Pool::new(vec![Arc::new(connection)], auth)))
+}
+
+/// A client with the same connections and no user. A login needs a quorum, even if authentication is disabled.
+pub fn without_login(client: &Client) -> Client {
+    let connections = client.pool().connections().cloned().collect();
+    client.with_pool(Pool::new(connections, Arc::new(Auth::new(None))))
+}
+
+/// Whether the client was configured with this endpoint.
+pub fn has_endpoint(client: &Client, host: &str, port: u16) -> bool {
+    let mut endpoints = client
+        .pool()
+        .connections()
+        .map(|connection| connection.endpoint());
+    endpoints.any(|endpoint| endpoint.host == host && endpoint.port == port)
+}
+
 impl Client {
     /// Creates a client for the endpoints in `config`, without connecting yet.
     ///
@@ -89,7 +116,7 @@ impl Client {
             dial: config.dial_timeout,
             request: config.request_timeout,
         };
-        let pool = Pool::new(connections, Auth::new(config.credentials));
+        let pool = Pool::new(connections, Arc::new(Auth::new(config.credentials)));
         let extra = Mutex::default();
         Ok(Client {
             inner: Arc::new(ClientInner {
@@ -99,6 +126,17 @@ impl Client {
                 extra,
             }),
         })
+    }
+
+    fn with_pool(&self, pool: Pool) -> Client {
+        Client {
+            inner: Arc::new(ClientInner {
+                pool,
+                limits: self.inner.limits,
+                dialer: self.inner.dialer.clone(),
+                extra: Mutex::default(),
+            }),
+        }
     }
 
     /// Reads keys. Retried on other endpoints until one responds.

@@ -6,6 +6,7 @@
 
 use std::future::Future;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::{Context, Poll};
@@ -92,6 +93,8 @@ impl Dialer {
 /// A connection that is opened when first used, and reopened if it breaks.
 pub struct Connection {
     endpoint: Endpoint,
+    /// If set, the host of the endpoint is not resolved, and only names the certificate.
+    address: Option<SocketAddr>,
     dialer: Dialer,
     sender: Mutex<Option<SendRequest<Body>>>,
     /// Held while dialling, so that concurrent requests wait for the same connection.
@@ -120,11 +123,18 @@ impl Connection {
     pub fn new(endpoint: Endpoint, dialer: &Dialer) -> Connection {
         Connection {
             endpoint: endpoint.with_tls_unless_said(dialer.tls_unless_said),
+            address: None,
             dialer: dialer.clone(),
             sender: Mutex::new(None),
             dialling: tokio::sync::Mutex::new(()),
             login: Arc::default(),
         }
+    }
+
+    /// Connects to this address, whatever the host of the endpoint resolves to.
+    pub(crate) fn with_address(mut self, address: SocketAddr) -> Connection {
+        self.address = Some(address);
+        self
     }
 
     pub(crate) fn endpoint(&self) -> &Endpoint {
@@ -190,6 +200,10 @@ impl Connection {
     /// Connects to the first address of the host that responds. One whose machine is down does not even refuse, so each
     /// address only gets its share of the time that is left.
     async fn connect(&self) -> io::Result<TcpStream> {
+        if let Some(address) = self.address {
+            return TcpStream::connect(address).await;
+        }
+
         let started = Instant::now();
         let addresses: Vec<_> = lookup_host((self.endpoint.host.as_str(), self.endpoint.port))
             .await?

@@ -103,6 +103,15 @@ impl HistoryRequest {
     }
 }
 
+/// Like [`Client::history`], from the state of the node that responds. It needs no quorum.
+///
+/// # Errors
+/// Those of [`Client::history`].
+pub async fn serializable_history(client: &Client, request: &HistoryRequest) -> Result<History, Error> {
+    let target = format!("{}&consistency=serializable", request.target());
+    client.document(&target).await
+}
+
 impl Client {
     /// Reads a page of the revisions that wrote some keys, newest first, with their times and authors. Retried like [`Client::range`].
     ///

@@ -63,17 +63,18 @@ pub use watch::{Watch, WatchItem};
 #[doc = include_str!("../clients.md")]
 struct ClientsPage;
 
-/// For the command line, whose load generator sends requests without retries, and for the simulation. Not a stable API.
+/// For the command line, whose load generator sends requests without retries, the balancer and the simulation. Not a stable API.
 #[doc(hidden)]
 pub mod internals {
     pub use crate::{
         auth::Auth,
         autopilot::{ClusterReport, cluster_report, document},
         classify::{Failure, Kind},
-        client::{client_with, connect_with},
+        client::{client_of_node, client_with, connect_with, has_endpoint, without_login},
         connection::{Channel, Connection, DialError, Dialer, SendError},
         downgrade::{Downgrade, status_with_downgrade},
         endpoint::Endpoint,
+        history::serializable_history,
         key_range::ZERO,
         options::Options,
         range_stream::range_streamed,

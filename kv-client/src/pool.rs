@@ -20,7 +20,7 @@ pub const PENALTY: Duration = Duration::from_secs(5);
 /// The endpoints of a client, at least one, and its credentials.
 pub(crate) struct Pool {
     slots: Vec<Slot>,
-    auth: Auth,
+    auth: Arc<Auth>,
     preferred: AtomicUsize,
 }
 
@@ -41,7 +41,7 @@ impl Slot {
 }
 
 impl Pool {
-    pub(crate) fn new(connections: Vec<Arc<Connection>>, auth: Auth) -> Pool {
+    pub(crate) fn new(connections: Vec<Arc<Connection>>, auth: Arc<Auth>) -> Pool {
         assert!(!connections.is_empty(), "a pool has at least one endpoint");
         let slots = connections
             .into_iter()
@@ -57,7 +57,7 @@ impl Pool {
         }
     }
 
-    pub(crate) fn auth(&self) -> &Auth {
+    pub(crate) fn auth(&self) -> &Arc<Auth> {
         &self.auth
     }
 
@@ -114,7 +114,7 @@ mod tests {
     fn pool(size: usize) -> Pool {
         let dialer = Dialer::new(&Config::new(["a:1"])).unwrap();
         let connection = |_| Arc::new(Connection::new(Endpoint::parse("a:1").unwrap(), &dialer));
-        Pool::new((0..size).map(connection).collect(), Auth::new(None))
+        Pool::new((0..size).map(connection).collect(), Arc::new(Auth::new(None)))
     }
 
     #[tokio::test(start_paused = true)]

@@ -54,7 +54,7 @@ async fn an_outage_of_the_store_ends_only_locks() {
         "quorate lease grant 6 --id 77 && exec quorate lease keep-alive 77",
     );
     let mut holder = rig.script("holder", "exec quorate lock name --ttl 6");
-    let earlier = rig.announced(2).await;
+    rig.announced(2).await;
     keeper.until_logged("keepalived").await;
     holder.until_logged("name/").await;
 
@@ -76,8 +76,8 @@ async fn an_outage_of_the_store_ends_only_locks() {
     })
     .await;
     during.until_logged("announced key=").await;
-    let is_new = |kv: &KeyValue| earlier.iter().all(|old| old.lease != kv.lease);
-    let is_left = |kvs: &[KeyValue]| kvs.len() == 2 && kvs.iter().all(is_new);
+    before.until_logged("renewed the lease").await;
+    let is_left = |kvs: &[KeyValue]| kvs.len() == 2;
     rig.keys_when("the two that still run", is_left).await;
 
     rig.client.lease_revoke(0x77).await.unwrap();
