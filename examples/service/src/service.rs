@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use axum::extract::{DefaultBodyLimit, State};
+use axum::response::IntoResponse;
 use axum::{Router, middleware, routing::get};
 use http::StatusCode;
 use kv_client::{Announcement, Client, Config, Credentials, Documents, Instance, Mirror};
@@ -241,11 +242,18 @@ impl Service {
 }
 
 /// Kubernetes stops an old instance once its replacement is ready, so that must have read its documents by then.
-async fn readiness(State(loading): State<TaskTracker>) -> (StatusCode, &'static str) {
+async fn readiness(State(loading): State<TaskTracker>) -> impl IntoResponse {
+    // Tells the balancer that slow requests never delay this response, so an instance that does not send it is frozen.
+    let headers = [("quorate-concurrent", "1")];
+
     if loading.is_empty() {
-        (StatusCode::OK, "ok\n")
+        (StatusCode::OK, headers, "ok\n")
     } else {
-        (StatusCode::SERVICE_UNAVAILABLE, "reading from the store\n")
+        (
+            StatusCode::SERVICE_UNAVAILABLE,
+            headers,
+            "reading from the store\n",
+        )
     }
 }
 
