@@ -17,13 +17,14 @@ binary_of_this_tree() {
   fi
 }
 
-# revision_of RELEASE-OR-REVISION: prints the name that git knows. scripts/release tags releases; the first four have no tags.
+# revision_of RELEASE-OR-REVISION: prints the name that git knows. scripts/release tags releases; the first five have no tags.
 revision_of() {
   case $1 in
     0.1.0) echo b429a3b2f0895cbcfab6c7714a7eff50002e25b2 ;;
     0.1.1) echo 6e312c1ad382568ae45dea15d2c32918cf5c3c40 ;;
     0.1.2) echo f8c20bac5a6c100b06882b8add62ddb6274509b1 ;;
     0.1.3) echo 199d55cf1f34e86e9b317e813d79bbb35b9c86b9 ;;
+    0.1.4) echo 18f3d5fbb936e4f1fc179112e115a294dc4c7237 ;;
     *) if [[ $1 == *.*.* ]] && git show-ref --quiet --verify "refs/tags/v$1"; then echo "refs/tags/v$1"; else echo "$1"; fi ;;
   esac
 }

@@ -4,6 +4,7 @@
 mod failover;
 #[path = "../fixtures/mod.rs"]
 mod fixtures;
+mod forks;
 mod history;
 mod nodes;
 

@@ -12,7 +12,7 @@ from launcher.processes import (
     temporary_folder,
 )
 
-EARLIER_RELEASE = "0.1.3"
+EARLIER_RELEASE = "0.1.4"
 REPOSITORY = "quorate-chart-trial"
 
 
