@@ -333,7 +333,9 @@ impl Args {
     pub fn log_filter(&self) -> String {
         let filter = log_level::normalize(&self.log_level, LevelFilter::INFO, &mut drop);
         if filter.split(',').any(|level| level == "info") && !filter.contains('=') {
-            format!("{filter},openraft=error")
+            // openraft's `management` logs an error for each membership change that it rejects, also if a new leader only has to
+            // try again. The node gets the same errors, and reports those that matter.
+            format!("{filter},openraft=error,openraft::raft::api::management=off")
         } else {
             filter
         }
