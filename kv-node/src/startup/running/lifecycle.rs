@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::{REPAIR_INTERVAL_MIN, RunError, Running, open, service_manager};
 use crate::{
     cli::settings::Settings,
+    cluster::bootstrap::Bootstrap,
     data_dir::storage::SALVAGE,
     node::{Node, env::Env},
     runtime::blocking::block_in_place,
@@ -159,6 +160,7 @@ async fn run_started(
         block_in_place(|| node.store().distrust());
     }
     let is_rolled_back = running.local.lock().identity().rolled_back;
+    let needs_other_directory = has_inherited_removed_member(&running, &node);
     running.stop(&node).await;
     // Dropping the last reference closes the store. This can hang as well, so the deadline still applies.
     drop(node);
@@ -170,11 +172,22 @@ async fn run_started(
         (None, _) => Ok(Ended::Asked),
         (Some(why), _) if wants_restart => Ok(Ended::ToStartAgain(why)),
         (Some(_), _) if is_rolled_back => Ok(Ended::ToStartAgain("it is an older copy".to_owned())),
+        (Some(_), _) if needs_other_directory => Ok(Ended::ToStartAgain(
+            "this subdirectory belongs to a member that was removed while it was down".to_owned(),
+        )),
         (Some(_), Some(fault @ StoreFault::Engine(EngineError::SpaceRanOut(_)))) => {
             Ok(Ended::ToStartAgain(fault.to_string()))
         }
         (Some(failure), _) => Err(RunError::Failed(failure)),
     }
+}
+
+/// Whether a replica has taken the subdirectory of a member that was removed while it was down. Its next start takes another one, or
+/// joins as a new member. A replica that is removed while it serves clients exits instead, like any other node.
+fn has_inherited_removed_member(running: &Running, node: &Node) -> bool {
+    let joins = !matches!(running.settings.bootstrap, Bootstrap::Static { .. });
+    let has_served = *node.inner.serves.borrow();
+    running.settings.shares_data_dir && joins && !has_served && running.local.lock().identity().removed
 }
 
 /// The error of the store or the log that has stopped a node. A full disk has a report of its own.
