@@ -1,5 +1,7 @@
 //! Settings stored in a data directory take precedence over the flags of later starts, and over their defaults.
 
+mod scaling;
+
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -170,7 +170,35 @@ fn whole(cluster: &Cluster, findings: &[Finding]) -> String {
         members.add_row(cells(member));
     }
     let findings: String = findings.iter().map(paragraph).collect();
-    format!("{}\n{members}\n{findings}", headline(cluster))
+    let note = size_note(cluster).map_or_else(String::new, |note| format!("\nnote: {note}\n"));
+    format!("{}\n{members}\n{findings}{note}", headline(cluster))
+}
+
+/// Explains why a working cluster with an even number of nodes tolerates no more failures than a smaller one. That is no fault, so
+/// it is not a finding.
+fn size_note(cluster: &Cluster) -> Option<String> {
+    let do_all_work = cluster
+        .members
+        .iter()
+        .all(|member| matches!(&*member.health, "healthy" | "impaired"));
+    if cluster.leader.is_none() || !do_all_work {
+        return None;
+    }
+
+    let mut learners = cluster.members.iter().filter(|member| member.role == "learner");
+    if let Some((learner, next)) = learners.find_map(|member| Some((name(member), member.next.as_ref()?))) {
+        return Some(format!(
+            "{learner} has a copy of the data, but no vote. It {next}."
+        ));
+    }
+
+    let voters = cluster.voters;
+    (voters > 0 && voters.is_multiple_of(2)).then(|| {
+        format!(
+            "{voters} voters tolerate no more failures than {}. Use an odd number.",
+            voters - 1
+        )
+    })
 }
 
 /// What is wrong, the evidence, and the remedy.
@@ -277,6 +305,25 @@ pub(super) mod tests {
             let unusable = vec![(endpoint.to_owned(), Finding::default())];
             assert_eq!(unexplained(&cluster, unusable).len(), shown, "{endpoint}");
         }
+    }
+
+    #[test]
+    fn an_even_number_of_voters_gets_a_note_unless_one_is_down() {
+        let mut cluster = cluster();
+        cluster.members = vec![cluster.members[0].clone(); 4];
+        cluster.voters = 4;
+        let printed = whole(&cluster, &[]);
+        assert!(
+            printed.contains("\nnote: 4 voters tolerate no more failures than 3."),
+            "{printed}"
+        );
+
+        cluster.members[3].health = "silent".to_owned();
+        assert_eq!(size_note(&cluster), None);
+
+        cluster.members.pop();
+        cluster.voters = 3;
+        assert_eq!(size_note(&cluster), None);
     }
 
     /// Two members respond, and a third one does not.

@@ -75,6 +75,8 @@ const LOAD: &str = "load";
 /// What a node runs on, and with which flags.
 pub(crate) struct Machine {
     pub(crate) data_dir: PathBuf,
+    /// `--shared-data-dir`.
+    pub(crate) shares_data_dir: bool,
     pub(crate) free_bytes: FreeBytes,
     pub(crate) free_inodes: fn(&std::path::Path) -> Option<u64>,
     pub(crate) resources: fn() -> Resources,

@@ -157,6 +157,7 @@ impl Overview {
             certificates: certificates.collect(),
             certificate_failure: in_use.iter().find_map(|files| files.failure.clone()),
             settings: machine.settings.clone(),
+            shares_data_dir: machine.shares_data_dir,
             growth: trend.growth(now),
             log: Some(node.log_report()),
             awaited: node.inner.peer_logs.awaited().map(|id| format!("{id:x}")),

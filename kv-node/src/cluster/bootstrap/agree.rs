@@ -139,7 +139,11 @@ fn without_ballot(own: &BootstrapStatus, seen: &BTreeMap<u64, BootstrapStatus>, 
     let mut free: BTreeMap<u64, Member> = seen.values().map(|o| (o.node_id, o.member.clone())).collect();
     free.insert(own.node_id, own.member.clone());
     if free.len() < expect {
-        return NextAction::Wait(format!("{} of {expect} nodes found", free.len()));
+        return NextAction::Wait(format!(
+            "{} of {expect} nodes found. A new cluster needs all {expect} (--bootstrap-expect): start {} more, or scale the service to {expect}",
+            free.len(),
+            expect - free.len(),
+        ));
     }
     let founders: BTreeMap<u64, Member> = free.into_iter().take(expect).collect();
     if founders.keys().next() == Some(&own.node_id) && own.may_follow(own.node_id) {

@@ -53,10 +53,26 @@ impl Roster {
                     by: None,
                     why: None,
                 }),
+                None if !peer.votes && peer.member.role == MemberRole::Joined => self.next_of_spare_learner(),
                 _ => None,
             },
             _ => None,
         }
+    }
+
+    /// What a learner that has caught up waits for, if it only lacks a second one to keep the number of voters odd.
+    fn next_of_spare_learner(&self) -> Option<Next> {
+        let voters = self.peers.values().filter(|peer| peer.votes).count();
+        let has_room_for_two = voters % 2 == 1 && voters + 2 <= self.policy.max_voters;
+        (has_room_for_two && self.is_healthy()).then(|| Next {
+            action: "promote".to_owned(),
+            in_ms: None,
+            by: None,
+            why: Some(format!(
+                "once another node joins, because {} voters tolerate no more failures than {voters}",
+                voters + 1
+            )),
+        })
     }
 
     /// What autopilot will decide if the member remains silent or stalled.

@@ -53,6 +53,9 @@ pub(super) struct Evidence {
     pub(super) log: Option<LogReport>,
     /// The ID of the member for which this one withholds its vote.
     pub(super) awaited: Option<String>,
+    /// Whether the member runs with `--shared-data-dir`. Releases before 0.1.5 do not report it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) shares_data_dir: bool,
 }
 
 /// The causes of failing readiness checks that have findings of their own.

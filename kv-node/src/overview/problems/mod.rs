@@ -11,6 +11,7 @@
 //! | `network`, `lookups`, `machines`, `space`, `certificates`, `settings`, `archive_status` | findings from the evidence |
 //! | `forks` | findings from the summaries of the logs |
 //! | `members` | findings from the leader's report, the checks of readiness and the alarms |
+//! | `replicas` | the advice to scale a service back up |
 //! | `tolerance`, `summary` | what the cluster can lose |
 
 mod archive_status;
@@ -23,6 +24,7 @@ mod lookups;
 mod machines;
 mod members;
 mod network;
+mod replicas;
 mod settings;
 mod space;
 mod summary;
@@ -53,6 +55,7 @@ pub(super) fn find(case: &Case<'_>, copies: &Copies, held_back: &BTreeMap<&str, 
     findings.extend(certificates::find(case));
     findings.extend(settings::find(case, held_back));
     findings.extend(archive_status::find(case, copies));
+    replicas::advise_scaling_up(case, &mut findings);
     // The sort is stable, so causes stay before their effects.
     findings.sort_by_key(|finding| finding.problem.severity != "error");
     findings

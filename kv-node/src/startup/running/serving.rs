@@ -415,6 +415,7 @@ impl Running {
     fn machine(&self, free_bytes: FreeBytes) -> Machine {
         Machine {
             data_dir: self.settings.data_dir.clone(),
+            shares_data_dir: self.settings.shares_data_dir,
             free_bytes,
             free_inodes: self.settings.free_inodes,
             resources: self.settings.resources,

@@ -1,0 +1,162 @@
+//! Replicas with the flags of docker-compose.yml, in numbers other than three and five.
+
+use super::Hosts;
+use crate::harness::{DEADLINE, Execute, Process, eventually, quorate};
+
+/// A recreated container has a new address, so each replica that a test starts gets a host of its own.
+const HOSTS: u16 = 5;
+
+/// A service whose replicas share a volume. Commands go to the first replica.
+struct Service {
+    replicas: Vec<Process>,
+    hosts: Hosts,
+    next_host: u16,
+}
+
+impl Service {
+    fn new() -> Service {
+        Service {
+            replicas: Vec::new(),
+            hosts: Hosts::new(HOSTS),
+            next_host: 0,
+        }
+    }
+
+    /// Starts replicas or stops the latest ones, as `docker compose scale` does.
+    async fn scale(&mut self, count: usize) {
+        while self.replicas.len() > count {
+            let mut replica = self.replicas.pop().unwrap();
+            assert!(replica.terminate(DEADLINE).await.success());
+        }
+
+        let peers: Vec<String> = (0..HOSTS).map(|host| self.hosts.peer(host)).collect();
+        while self.replicas.len() < count {
+            let flags = format!(
+                "--name replica{} --data-dir volume --shared-data-dir --join {} --bootstrap-expect 3 \
+                 --leave-on-terminate --min-voters 3",
+                self.replicas.len() + 1,
+                peers.join(","),
+            );
+            self.replicas.push(self.hosts.start(self.next_host, &flags));
+            self.next_host += 1;
+        }
+    }
+
+    /// Waits until `status` prints these texts in this order.
+    async fn until_status_says(&self, texts: &[&str]) {
+        eventually(&format!("the status says {texts:?}"), || async {
+            let output = quorate()
+                .args([
+                    "status",
+                    "--command-timeout=2s",
+                    "--endpoints",
+                    &self.hosts.client(0),
+                ])
+                .run();
+            let printed = String::from_utf8([&output.stdout[..], &output.stderr[..]].concat()).unwrap();
+            let positions: Option<Vec<usize>> = texts.iter().map(|text| printed.find(text)).collect();
+            positions.filter(|found| found.is_sorted()).ok_or(printed)
+        })
+        .await;
+    }
+
+    /// The ID of the member on a host, once it serves clients.
+    async fn member_id(&self, host: u16) -> String {
+        let response = self.hosts.ask(host, "get greeting -w json").await;
+        let response: serde_json::Value = serde_json::from_str(&response).unwrap();
+        format!("{:x}", response["header"]["member_id"].as_u64().unwrap())
+    }
+
+    /// Removes a member. After a request with an unknown outcome, the next one may find no such member.
+    async fn remove_member(&self, id: &str) {
+        let line = format!("member remove {id} --endpoints {}", self.hosts.client(0));
+        eventually("the member is removed", || async {
+            match self.hosts.run(&line) {
+                Err(error) if !error.contains("member not found") => Err(error),
+                _ => Ok(()),
+            }
+        })
+        .await;
+    }
+
+    /// Waits until a command succeeds.
+    async fn until_succeeds(&self, command: &str) {
+        let line = format!("{command} --endpoints {}", self.hosts.client(0));
+        eventually(command, || async { self.hosts.run(&line) }).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_explains_one_two_and_four_replicas() {
+    let mut service = Service::new();
+    service.scale(1).await;
+    service
+        .until_status_says(&["1 of 3 nodes found", "start 2 more"])
+        .await;
+    service.scale(2).await;
+    service
+        .until_status_says(&["2 of 3 nodes found", "start 1 more"])
+        .await;
+
+    service.scale(4).await;
+    service
+        .until_status_says(&["3 voters", "It becomes a voter once another node joins"])
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_scaling_too_far_down_the_first_advice_restores_the_cluster() {
+    let mut service = Service::new();
+    service.scale(3).await;
+    service.until_succeeds("put greeting hello").await;
+    service.until_status_says(&["3 voters: can lose 1 node;"]).await;
+
+    let advice = "scale it back up (`docker compose scale SERVICE=3`)";
+    service.scale(2).await;
+    service
+        .until_status_says(&["2 of 3 voters respond", advice, "member remove"])
+        .await;
+    service.scale(1).await;
+    service.until_status_says(&["No leader", advice, "recover"]).await;
+
+    service.scale(3).await;
+    service.until_status_says(&["3 voters: can lose 1 node;"]).await;
+    assert_eq!(service.hosts.ask(4, "get greeting").await, "greeting\nhello\n");
+    for replica in &service.replicas {
+        let log = replica.log();
+        assert!(!log.contains("membership change is blocked"), "{log}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_inherits_the_directory_of_a_removed_member_joins_without_exiting() {
+    let mut service = Service::new();
+    service.scale(3).await;
+    service.until_succeeds("put greeting hello").await;
+    service.scale(4).await;
+    let old_id = service.member_id(3).await;
+    // A node that has not recorded its admission would simply ask to join again.
+    let identity_file = service.hosts.dir.path().join("volume/node-4/identity.json");
+    eventually("the admission is recorded", || async {
+        let identity = std::fs::read_to_string(&identity_file).unwrap();
+        identity
+            .contains(r#""joining": false"#)
+            .then_some(())
+            .ok_or(identity)
+    })
+    .await;
+    service.replicas.pop().unwrap().kill();
+    service.remove_member(&old_id).await;
+
+    service.scale(4).await;
+    service.replicas[3]
+        .until_logged("was removed while it was down")
+        .await;
+    service.replicas[3].until_logged("ready for clients").await;
+    let new_id = service.member_id(4).await;
+    assert_ne!(new_id, old_id);
+
+    // The removal of a running replica still stops it.
+    service.remove_member(&new_id).await;
+    assert!(!service.replicas[3].wait_for_exit(DEADLINE).await.success());
+}
