@@ -568,8 +568,11 @@ struct Backup {
 impl Backup {
     async fn take(source: &Source) -> Result<Backup, Failure> {
         let path = std::env::temp_dir();
-        let file = kv_archive::scratch_file(&path).map_err(|error| snapshot::unwritable(&path, &error))?;
-        source.save_backup(&file, &path).await?;
+        let file = snapshot::temporary_file(&path).map_err(snapshot::suggest_tmpdir)?;
+        source
+            .save_backup(&file, &path)
+            .await
+            .map_err(snapshot::suggest_tmpdir)?;
         let opened = Database::open(file).and_then(|database| {
             let summary = database.check()?;
             Ok(Backup { database, summary })

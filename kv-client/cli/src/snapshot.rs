@@ -65,7 +65,7 @@ pub(super) async fn plain_file(file: &Path, read: &ReadFlags) -> Result<Option<F
         remote::Place::Copy(copy) => source::Source::of(Ok(copy), file)?,
         remote::Place::Archive(_) => return Ok(None),
     };
-    let plain = source.into_plain_file()?;
+    let plain = source.into_plain_file().map_err(suggest_tmpdir)?;
     // The caller checks the whole file, and explains any damage.
     if let Ok(Backup::Etcd(database)) = plain.try_clone().map_err(Into::into).and_then(Backup::of_file) {
         warn_of(&Origin::of(&database).unwrap_or_default());
@@ -131,7 +131,24 @@ pub(super) fn unwritable(path: &Path, error: &io::Error) -> Failure {
     Failure::new(Exit::Other, what, UNWRITABLE_HINT)
 }
 
-/// Whether a failure was made by [`unwritable`].
+/// A new file in this directory, of which nothing is left afterwards.
+pub(super) fn temporary_file(dir: &Path) -> Result<File, Failure> {
+    kv_archive::scratch_file(dir).map_err(|error| {
+        // The error begins with the directory.
+        let what = format!("cannot create a temporary file in {error}");
+        Failure::new(Exit::Other, what, UNWRITABLE_HINT)
+    })
+}
+
+/// Replaces the hint of a failed write to the system's temporary directory, which no argument selects.
+pub(super) fn suggest_tmpdir(mut failure: Failure) -> Failure {
+    if is_unwritable(&failure) {
+        failure.hint = "set TMPDIR to a directory with enough free space that this user can write to".into();
+    }
+    failure
+}
+
+/// Whether a failure was made by [`unwritable`] or [`temporary_file`].
 fn is_unwritable(failure: &Failure) -> bool {
     failure.hint == UNWRITABLE_HINT
 }

@@ -44,7 +44,8 @@ impl From<ArchiveError> for Failure {
             }
             ArchiveError::Io(_) => (
                 Exit::Other,
-                "this needs free space for twice the size of a full backup and the changes after it",
+                "this needs a writable directory with space for twice a full backup and the changes after it; \
+                 choose it with TMPDIR, or with --scratch or --data-dir if the command has that flag",
             ),
             _ if error.is_transient() => (
                 Exit::Other,

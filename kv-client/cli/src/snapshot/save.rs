@@ -5,12 +5,13 @@ use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
-use kv_archive::scratch_file;
 use kv_client::Client;
 use kv_process::{errln, private};
 
 use super::status::{Checked, check, show};
-use super::{beside, progress, put_in_place, remote, unreadable, unwritable, warn_of};
+use super::{
+    beside, progress, put_in_place, remote, suggest_tmpdir, temporary_file, unreadable, unwritable, warn_of,
+};
 use crate::{commands::Outcome, exit::Failure, global::Global};
 
 pub(super) async fn run(global: &Global, file: &Path) -> Outcome {
@@ -77,8 +78,10 @@ async fn save_at(client: &Client, endpoint: &str, url: &str) -> Result<Checked, 
         // `object_store` would make the file world-readable.
         return save(client, endpoint, file, progress).await;
     }
-    let file = scratch_file(&dir).map_err(|error| unwritable(&dir, &error))?;
-    download(client, endpoint, &file, &dir, progress("saving")).await?;
+    let file = temporary_file(&dir).map_err(suggest_tmpdir)?;
+    download(client, endpoint, &file, &dir, progress("saving"))
+        .await
+        .map_err(suggest_tmpdir)?;
     let copy = file.try_clone().map_err(|error| unwritable(&dir, &error))?;
     let checked = check(copy, &progress("checking")).map_err(|error| unreadable(Path::new(url), error))?;
     remote::upload(file, &object).await?;

@@ -5,14 +5,14 @@
 
 use std::fs::{File, TryLockError};
 use std::io::{self, BufReader, Read, Seek, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use flate2::read::MultiGzDecoder;
 use kv_backup::{BackupError, Beginning, legacy};
 use zip::read::{ZipReadOptions, read_zipfile_from_stream_with_options};
 use zip::{ZipArchive, result::ZipResult};
 
-use super::{progress, unreadable, unwritable};
+use super::{progress, temporary_file, unreadable, unwritable};
 use crate::exit::{Exit, Failure};
 use crate::text::size;
 
@@ -118,12 +118,13 @@ impl Source<'_> {
         if self.plain_length().is_some() {
             return Ok(self.file);
         }
-        let (copy, path) = nameless_file(&std::env::temp_dir())?;
-        self.copy_to(&copy, &path)?;
+        let dir = std::env::temp_dir();
+        let copy = temporary_file(&dir)?;
+        self.copy_to(&copy, &dir)?;
         Ok(copy)
     }
 
-    /// Writes the plain backup to a file at `out_path`, without checking it.
+    /// Writes the plain backup to a file at `out_path`, without checking it. For a file without a name, that is its directory.
     pub(super) fn copy_to(self, out: &File, out_path: &Path) -> Result<(), Failure> {
         let copy = Transfer {
             from: self.path,
@@ -200,10 +201,12 @@ impl Transfer<'_> {
 
     /// An archive lists its files at its end, so it is stored first. Its first file decides how long it may be.
     fn of_piped_zip(self, head: &[u8], whole: impl Read) -> Result<(), Failure> {
-        let (archive, out_path) = &nameless_file(self.out_path.parent().unwrap_or(Path::new(".")))?;
+        let dir = self.out_path.ancestors().find(|path| path.is_dir());
+        let dir = dir.unwrap_or(Path::new("."));
+        let archive = &temporary_file(dir)?;
         let to_archive = Transfer {
             out: archive,
-            out_path,
+            out_path: dir,
             ..self
         };
         let mut tee = Tee::new(whole, to_archive, self.limit(first_in_zip(head))?);
@@ -376,13 +379,4 @@ fn first_in_zip(mut head: &[u8]) -> Option<Beginning> {
     // This fails where the beginning ends.
     let _ = file.take(Beginning::BYTES).read_to_end(&mut unpacked);
     Beginning::of(&unpacked)
-}
-
-/// A new file in this directory of which nothing is left afterwards, and the name that it had.
-fn nameless_file(dir: &Path) -> Result<(File, PathBuf), Failure> {
-    let path = dir.join("a temporary file");
-    Ok((
-        kv_archive::scratch_file(dir).map_err(|error| unwritable(&path, &error))?,
-        path,
-    ))
 }
