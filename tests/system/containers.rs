@@ -3,9 +3,11 @@
 //! The images contain the binaries under test, so that nothing is compiled twice. With QUORATE_CONTAINER_BUILD=source,
 //! they are compiled in the builder stage instead, as with `docker compose up --build`.
 //!
-//! Where both a current Compose and 1.29 are installed, the tests share the work between them instead of running twice.
+//! README's commands run with each version of Compose. The other steps are divided among the versions, to save time.
 
 mod chaos;
+mod files;
+mod readme;
 mod sequences;
 mod testcontainers;
 
@@ -51,34 +53,48 @@ fn docker_succeeds(args: &[&str]) -> bool {
     Command::new("docker").args(args).succeeds()
 }
 
-/// The two implementations of Compose.
+/// The tested versions of Compose.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Compose {
     /// Version 2 or later.
     Current,
+    /// Version 2, which Debian 13 has.
+    Version2,
     /// Version 1.29, which Debian 12 has.
     Legacy,
 }
 
 impl Compose {
+    fn includes(self, version: &[u8]) -> bool {
+        match self {
+            Compose::Current => !version.starts_with(b"1."),
+            Compose::Version2 => version.starts_with(b"2."),
+            Compose::Legacy => version.starts_with(b"1."),
+        }
+    }
+
     /// The command for this version of Compose, if it is installed.
     fn installed(self) -> Option<Vec<String>> {
         let fetched = format!("{ROOT}/target/compose/bin/docker-compose");
-        let commands: [&[&str]; 3] = [&["docker", "compose"], &[&fetched], &["docker-compose"]];
+        let fetched_2 = format!("{ROOT}/target/compose-2/bin/docker-compose");
+        let commands: [&[&str]; 4] = [
+            &["docker", "compose"],
+            &[&fetched],
+            &[&fetched_2],
+            &["docker-compose"],
+        ];
         let is_it = |words: &&[&str]| {
             let version = Command::new(words[0])
                 .args(&words[1..])
                 .args(["version", "--short"])
                 .output();
-            version.is_ok_and(|it| {
-                it.status.success() && it.stdout.starts_with(b"1.") == (self == Compose::Legacy)
-            })
+            version.is_ok_and(|it| it.status.success() && self.includes(&it.stdout))
         };
         let words = commands.into_iter().find(is_it)?;
         Some(words.iter().map(ToString::to_string).collect())
     }
 
-    /// The command for this version of Compose, or else for the other version. QUORATE_COMPOSE overrides both.
+    /// The command for this version of Compose, or else for another one. QUORATE_COMPOSE overrides both.
     fn preferred(self) -> Option<Vec<String>> {
         if let Ok(named) = std::env::var("QUORATE_COMPOSE") {
             return Some(named.split_whitespace().map(str::to_owned).collect());
@@ -201,7 +217,15 @@ impl Project {
 
     fn scale(&self, service: &str, count: usize) {
         let scale = format!("{service}={count}");
-        self.compose(&["up", "-d", "--no-build", "--no-recreate", "--scale", &scale]);
+        self.compose(&[
+            "up",
+            "-d",
+            "--no-build",
+            "--no-recreate",
+            "--scale",
+            &scale,
+            service,
+        ]);
     }
 
     /// Removes a container, and all data directories that no other node has locked.
@@ -521,13 +545,52 @@ async fn register_in_the_end(browser: &Browser, name: &str) {
     println!("registered {name} after {:.1} s", started.elapsed().as_secs_f64());
 }
 
+fn scaling_web_apps_keeps_the_nodes(project: &Project) {
+    let nodes = project.containers("kv-node");
+    project.compose(&["scale", "webapp=3"]);
+    assert_eq!(project.containers("webapp").len(), 3);
+    assert_eq!(project.containers("kv-node"), nodes);
+}
+
+/// A compressed backup is unpacked into a temporary file.
+fn commands_have_a_temporary_directory(project: &Project) {
+    let node = &project.containers("kv-node")[0];
+    let save = "kv-client snapshot save /tmp/backup.db --command-timeout=60s && gzip /tmp/backup.db";
+    docker(&["exec", node, "sh", "-c", save]);
+
+    let status = ["kv-client", "snapshot", "status", "/tmp/backup.db.gz"];
+    docker(&[&["exec", node], &status[..]].concat());
+    Command::new("docker")
+        .args(["exec", "--env=TMPDIR=/usr", node])
+        .args(status)
+        .run()
+        .assert_failure(1, "set TMPDIR to");
+}
+
+async fn statistics_link_to_the_published_console(project: &Project) {
+    let stats = Browser::new(format!("http://127.0.0.1:{}", project.http_port + 2));
+    let (_, page) = stats.page("/").await.unwrap();
+    let link = format!("http://127.0.0.1:{}/console/", project.http_port + 1);
+    assert!(page.contains(&link), "{page}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn containers_keep_names_through_kill_scale_and_restart() {
-    let Some(mut project) = Project::up(Compose::Current, "", "Dockerfile", &["quorate"]) else {
+    let Some(mut project) = Project::built(Compose::Version2, "", "Dockerfile", &["quorate"]) else {
         return;
     };
     the_image_replaces_that_of_etcd(&project.image).await;
     has_the_links_of_the_package(&project.image);
+
+    readme::start_five_nodes(&project, Compose::Version2).await;
+    scaling_web_apps_keeps_the_nodes(&project);
+    commands_have_a_temporary_directory(&project);
+    project.compose(&["down", "-v", "-t", "0"]);
+
+    project.compose = Compose::Current.preferred().unwrap();
+    readme::start_five_nodes(&project, Compose::Current).await;
+    project.compose(&["scale", "kv-node=3"]);
+    project.voters_are(&project.nodes()).await;
     project.healthy("kv-node", 3).await;
     project.healthy("loadbalancer", 1).await;
     project.healthy("webapp", 2).await;
@@ -552,7 +615,6 @@ async fn containers_keep_names_through_kill_scale_and_restart() {
     register_in_the_end(&browser, "Grace").await;
 
     let load = Load::start(&format!("127.0.0.1:{}", project.http_port + 1), CLIENTS);
-    // The command in README.
     project.compose(&["scale", "kv-node=5"]);
     project.healthy("kv-node", 5).await;
     project.voters_are(&project.nodes()).await;
@@ -582,6 +644,9 @@ async fn containers_keep_names_through_kill_scale_and_restart() {
         hashes.iter().all(|hash| *hash == hashes[0]),
         "the nodes differ: {hashes:?}"
     );
+
+    readme::start_five_nodes(&project, Compose::Legacy).await;
+    statistics_link_to_the_published_console(&project).await;
 }
 
 const EXAMPLES: &[&str] = &["quorate", "shop", "library"];
@@ -636,7 +701,9 @@ async fn the_shop_sells_in_containers() {
     })
     .await;
 
+    shop.scale("node", 4);
     shop.scale("storefront", 5);
+    assert_eq!(shop.containers("node").len(), 4);
     let http = reqwest::Client::new();
     let url = format!("http://127.0.0.1:{}/", shop.http_port);
     eventually("pages come from five storefronts", || async {
@@ -689,33 +756,10 @@ async fn the_library_lends_in_containers() {
     let book = answer(&library, 201, "/books", "", Some(&book)).await;
     let loan = json!({"user_id": ada["user_id"], "book_id": book["book_id"]});
     answer(&library, 201, "/loans", "", Some(&loan)).await;
-}
 
-/// This test also reports a machine on which the other tests have only used Compose 1.29.
-#[test]
-fn each_compose_accepts_every_file() {
-    let need = Need {
-        what: "Compose 2 or later",
-        cure: "install Docker's Compose plugin, or run scripts/compose",
-    };
-    let current = Compose::Current.installed();
-    if !need.is_met(current.is_some()) {
-        return;
-    }
-    for words in current.into_iter().chain(Compose::Legacy.installed()) {
-        for folder in ["", "examples/shop", "examples/library"] {
-            let services = Command::new(&words[0])
-                .args(&words[1..])
-                .args(["config", "--services"])
-                .current_dir(Path::new(ROOT).join(folder))
-                .run()
-                .assert_success();
-            assert!(
-                services.contains("balancer"),
-                "{words:?} in {folder:?}: {services}"
-            );
-        }
-    }
+    library.scale("node", 4);
+    library.scale("loans", 2);
+    assert_eq!(library.containers("node").len(), 4);
 }
 
 /// Ubuntu 22.04 has glibc 2.35, and 24.04 has 2.39.
@@ -744,17 +788,6 @@ fn the_base_image_has_the_c_library_that_a_program_needs() {
             .run()
             .assert_success();
         assert_eq!(base.trim(), format!("debian:{suite}-slim"));
-    }
-}
-
-/// Concurrent builds of one image collide.
-#[test]
-fn one_service_builds_the_image() {
-    for folder in ["", "examples/shop", "examples/library"] {
-        let file = std::fs::read_to_string(Path::new(ROOT).join(folder).join("docker-compose.yml")).unwrap();
-        let (shared, services) = file.split_once("\nservices:\n").unwrap();
-        let builds = |part: &str| part.matches(" build:").count();
-        assert_eq!((builds(shared), builds(services)), (0, 1), "{folder}");
     }
 }
 

@@ -1,0 +1,82 @@
+//! Runs the Compose commands of README.md as they are written, except for their ports and pauses.
+
+use std::process::Command;
+
+use super::{Compose, INSPECT_PAUSE, Project, ROOT};
+use crate::harness::{Execute, Finished, eventually};
+
+const README: &str = include_str!("../../../README.md");
+
+/// Both spellings run the project's Compose. Instead of sleeping, the test repeats the last command.
+const SHELL_FUNCTIONS: &str = r#"
+compose=("$@")
+docker-compose() { command "${compose[@]}" "$@"; }
+docker() { [ "$1" = compose ] && docker-compose "${@:2}"; }
+sleep() { :; }
+"#;
+
+/// README's commands that start and scale a cluster.
+struct Example {
+    exports: &'static str,
+    start: &'static str,
+    status: &'static str,
+    /// The output of `status`, in which `…` stands for any text.
+    output: &'static str,
+}
+
+impl Example {
+    fn read(compose: Compose) -> Example {
+        let mut blocks = README.split("```").skip(1).step_by(2);
+        let block = blocks.find(|block| block.contains("docker compose up")).unwrap();
+        let lines: Vec<&str> = block.lines().skip(1).collect();
+        let [exports, start, status, output, legacy] = lines[..] else {
+            panic!("README's commands for Compose have changed: {lines:?}");
+        };
+
+        let (start, status) = if compose == Compose::Legacy {
+            let commands = legacy.strip_prefix("# With 1.29: ").unwrap();
+            commands.rsplit_once(" && ").unwrap()
+        } else {
+            (start, status)
+        };
+        Example {
+            exports,
+            start,
+            status,
+            output: output.strip_prefix("# → ").unwrap(),
+        }
+    }
+
+    fn run(&self, project: &Project, line: &str) -> Finished {
+        let mut exports = self.exports.to_owned();
+        for (written, free) in ["=9080", "=9379", "=9404"].into_iter().zip(project.http_port..) {
+            exports = exports.replace(written, &format!("={free}"));
+        }
+
+        Command::new("bash")
+            .args(["-ec", &format!("{SHELL_FUNCTIONS}{exports}\n{line}"), "bash"])
+            .args(&project.compose)
+            .current_dir(ROOT)
+            .env("COMPOSE_PROJECT_NAME", &project.name)
+            .env("QUORATE_IMAGE", &project.image)
+            .env("QUORATE_REAP_AFTER", project.reap_after)
+            .run()
+    }
+}
+
+/// Runs README's commands for this version of Compose, and waits for the output that it shows.
+pub(super) async fn start_five_nodes(project: &Project, compose: Compose) {
+    let example = Example::read(compose);
+    example.run(project, example.start).assert_success();
+    project.voters_are(&project.nodes()).await;
+
+    eventually(example.output, || async {
+        let status = example.run(project, example.status).into_result()?;
+        if example.output.split('…').all(|part| status.contains(part.trim())) {
+            return Ok(());
+        }
+        tokio::time::sleep(INSPECT_PAUSE).await;
+        Err(status)
+    })
+    .await;
+}
