@@ -1,10 +1,10 @@
 //! Makes sure that all nodes of a pool belong to the same cluster. Otherwise, clients would alternate between
 //! different stores.
 //!
-//! The first cluster id that a node from a seed reports is chosen. It is kept as long as a seed has it, or a node from the
-//! member list that is not down; then the id of another seed is chosen. (While no node of the cluster responds, the list
-//! stays the same, and nodes that are gone for good would keep it.) A node's cluster id is compared before its first
-//! successful health check counts, so nodes of other clusters never get a request.
+//! The cluster of the first healthy seed is chosen. Until a node is healthy, the choice is provisional, and follows the
+//! largest number of seeds. Another cluster takes over once no node of the chosen one is up, if it has a majority of the
+//! seeds, as after a restore, or if no seed belongs to the chosen one any more. A node's cluster id is compared before its
+//! first successful health check counts, so nodes of other clusters never get a request.
 
 use parking_lot::Mutex;
 
@@ -14,53 +14,88 @@ use crate::health::State;
 /// The cluster that is served, once it is known.
 #[derive(Debug, Default)]
 pub(crate) struct Cluster {
-    id: Mutex<Option<u64>>,
+    choice: Mutex<Choice>,
+}
+
+#[derive(Debug, Default)]
+struct Choice {
+    id: Option<u64>,
+    /// Whether a healthy node has confirmed a choice.
+    is_confirmed: bool,
+}
+
+impl Choice {
+    fn set(&mut self, id: Option<u64>) {
+        if std::mem::replace(&mut self.id, id) != id
+            && let Some(id) = id
+        {
+            tracing::info!(cluster_id = %format_args!("{id:x}"), "cluster chosen");
+        }
+        self.is_confirmed &= id.is_some();
+    }
 }
 
 impl Cluster {
     /// The id of the cluster that is served.
     #[must_use]
     pub(crate) fn id(&self) -> Option<u64> {
-        *self.id.lock()
+        self.choice.lock().id
     }
 
-    /// Records the cluster id that a node reports; 0 means unknown. If no cluster has been chosen yet and the node
-    /// comes from a seed, its cluster is chosen. Returns whether the id or the state of the node has changed.
+    /// Whether a healthy node has confirmed the choice.
+    #[must_use]
+    pub(crate) fn is_confirmed(&self) -> bool {
+        self.choice.lock().is_confirmed
+    }
+
+    /// Records the cluster id that a healthy node reports; 0 means unknown. If the node comes from a seed, its cluster
+    /// replaces a provisional choice. Returns whether the id or the state of the node has changed.
     pub(crate) fn reported(&self, backend: &Backend, id: u64, is_seed: bool) -> bool {
-        let mut served = self.id.lock();
+        let mut choice = self.choice.lock();
         let is_new_id = backend.set_cluster_id(id);
-        if served.is_none() && is_seed && id != 0 {
-            *served = Some(id);
-            tracing::info!(backend = %backend.addr, cluster_id = %format_args!("{id:x}"), "cluster chosen");
+        if !choice.is_confirmed && is_seed && id != 0 {
+            choice.set(Some(id));
         }
-        judge(backend, *served, is_new_id) || is_new_id
+        choice.is_confirmed |= choice.id == Some(id);
+        judge(backend, choice.id, is_new_id) || is_new_id
     }
 
-    /// Chooses the cluster of another seed if no backend belongs to the current one any more. Returns whether the
-    /// cluster has changed. `backends` yields each backend and whether it comes from a seed.
-    pub(crate) fn choose<'a>(&self, backends: impl Iterator<Item = (&'a Backend, bool)> + Clone) -> bool {
-        let mut served = self.id.lock();
-        let before = *served;
-        let of_seed = backends
+    /// Reviews the choice, and excludes the nodes of other clusters. `backends` yields each backend and whether it comes
+    /// from a seed.
+    pub(crate) fn choose<'a>(&self, backends: impl Iterator<Item = (&'a Backend, bool)> + Clone) {
+        let mut choice = self.choice.lock();
+        let seeds = backends.clone().filter(|(_, is_seed)| *is_seed);
+        let seeds: Vec<Option<u64>> = seeds.map(|(backend, _)| backend.cluster_id()).collect();
+        let favorite = seeds
+            .iter()
+            .flatten()
+            .copied()
+            .max_by_key(|id| count(&seeds, *id));
+
+        let mut own = backends
             .clone()
-            .find_map(|(b, is_seed)| b.cluster_id().filter(|_| is_seed));
-        let is_kept = |id: u64| {
-            let mut own = backends.clone().filter(|(b, _)| b.cluster_id() == Some(id));
-            own.any(|(b, is_seed)| is_seed || of_seed.is_none() || b.state().0 != State::Down)
-        };
-        if served.is_none_or(|id| !is_kept(id)) {
-            *served = of_seed;
-            if *served != before
-                && let Some(id) = *served
-            {
-                tracing::info!(cluster_id = %format_args!("{id:x}"), "cluster chosen");
+            .filter(|(backend, _)| backend.cluster_id() == choice.id);
+        let is_kept = match (choice.id, favorite) {
+            (Some(_), None) => own.next().is_some(),
+            (Some(id), Some(favorite)) if choice.is_confirmed => {
+                let is_outvoted = count(&seeds, id) == 0 || count(&seeds, favorite) * 2 > seeds.len();
+                !is_outvoted || own.any(|(backend, _)| backend.state().0 != State::Down)
             }
+            _ => false,
+        };
+        if !is_kept {
+            choice.set(favorite);
         }
+
         for (backend, _) in backends {
-            judge(backend, *served, false);
+            judge(backend, choice.id, false);
         }
-        *served != before
     }
+}
+
+/// How many seeds belong to a cluster.
+fn count(seeds: &[Option<u64>], id: u64) -> usize {
+    seeds.iter().filter(|seed| **seed == Some(id)).count()
 }
 
 /// Excludes a node of another cluster, or admits it again. Returns whether this changed its state.
@@ -75,8 +110,8 @@ fn judge(backend: &Backend, served: Option<u64>, is_new_id: bool) -> bool {
             backend = %backend.addr,
             cluster_id = %format_args!("{reported:x}"),
             served = %format_args!("{served:x}"),
-            "the node belongs to another cluster: sending it no requests. If that cluster replaces the served one, restart \
-             the balancer"
+            "the node belongs to another cluster: sending it no requests. That cluster takes over once it has most of the \
+             seeds and the served one is down"
         );
     }
     changed

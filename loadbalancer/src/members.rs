@@ -3,6 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use kv_proto::etcdserverpb::cluster_client::ClusterClient;
+use kv_proto::etcdserverpb::{MemberListRequest, MemberListResponse, ResponseHeader};
 use tonic::transport::Channel;
 
 use crate::login::Login;
@@ -54,15 +56,28 @@ impl MemberSource {
     /// The node's status.
     pub(crate) async fn members(&self, login: &Login) -> Result<(u64, Vec<Member>), Box<tonic::Status>> {
         let response = login.members(&self.channel).await?;
-        let member = |member: kv_proto::etcdserverpb::Member| Member {
+        let cluster = response.header.map_or(0, |header| header.cluster_id);
+        Ok((cluster, members_of(&response)))
+    }
+
+    /// Like [`MemberSource::members`], but without a login, which would need a quorum. The header has the node's own ids.
+    pub(crate) async fn members_without_login(self) -> Option<(ResponseHeader, Vec<Member>)> {
+        let request = MemberListRequest { linearizable: false };
+        let response = ClusterClient::new(self.channel).member_list(request).await;
+        let response = response.ok()?.into_inner();
+        Some((response.header?, members_of(&response)))
+    }
+}
+
+fn members_of(response: &MemberListResponse) -> Vec<Member> {
+    let members = response.members.iter().take(MEMBERS_MAX);
+    members
+        .map(|member| Member {
             id: member.id,
             name: member.name.chars().take(NAME_CHARS_MAX).collect(),
             urls: usable_urls(&member.client_ur_ls),
-        };
-        let cluster = response.header.map_or(0, |header| header.cluster_id);
-        let members = response.members.into_iter().take(MEMBERS_MAX).map(member);
-        Ok((cluster, members.collect()))
-    }
+        })
+        .collect()
 }
 
 /// The client URLs that the balancer can use.

@@ -1,14 +1,17 @@
 //! Starts the tasks that find, check and sample the backends of pools.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use kv_client::Client;
+use kv_client::internals::has_endpoint;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::backend::Kind;
 use crate::check::Checks;
 use crate::config::{PoolConfig, Settings};
 use crate::discovery::{Discovery, DiscoveryConfig};
@@ -16,7 +19,7 @@ use crate::pool::Pool;
 use crate::resolve::Resolve;
 use crate::routes::{Keeper, Open, Routes};
 use crate::seed::Seed;
-use crate::services::{self, Announced, Change, Rejections, SERVICES};
+use crate::services::{self, Announced, Change, Nodes, Rejections, SERVICES, Sources};
 
 /// Interval between samples of the request rates.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,6 +32,8 @@ pub(crate) struct Search {
     pub own: Vec<SocketAddr>,
     pub resolver: Arc<dyn Resolve>,
     pub tasks: TaskTracker,
+    /// Set when the discovery of storage nodes begins, which must be before that of services.
+    nodes: OnceLock<Nodes>,
 }
 
 /// What the pools of one listener share.
@@ -38,6 +43,16 @@ struct Shared {
 }
 
 impl Search {
+    pub(crate) fn new(settings: Settings, own: Vec<SocketAddr>, resolver: Arc<dyn Resolve>) -> Search {
+        Search {
+            settings: Arc::new(settings),
+            own,
+            resolver,
+            tasks: TaskTracker::new(),
+            nodes: OnceLock::new(),
+        }
+    }
+
     /// Starts discovery for a listener: for its pool, and for services with a path.
     pub(crate) fn begin(
         &self,
@@ -72,10 +87,23 @@ impl Search {
     ) -> mpsc::Receiver<Vec<Change>> {
         let (found, changes) = mpsc::channel(1);
         if let Some(client) = self.settings.store.clone() {
-            let follow = services::follow(client, prefix, Arc::clone(&shared.rejections), found);
+            let follow = services::follow(
+                self.sources(client),
+                prefix,
+                Arc::clone(&shared.rejections),
+                found,
+            );
             self.tasks.spawn(stop.clone().run_until_cancelled_owned(follow));
         }
         changes
+    }
+
+    fn sources(&self, store: Client) -> Sources {
+        // A program that embeds the balancer can keep announcements in another store than the one it serves.
+        let mut seeds = self.settings.nodes.iter().flat_map(|nodes| &nodes.seeds);
+        let is_served = seeds.any(|seed| has_endpoint(&store, &seed.host, seed.port));
+        let nodes = self.nodes.get().filter(|_| is_served).cloned();
+        Sources { store, nodes }
     }
 
     /// Returns the function that creates pools for services with a path.
@@ -111,6 +139,12 @@ impl Search {
             own: self.own.clone(),
         };
         let discovery = Discovery::new(config, Arc::clone(pool), Arc::clone(&self.resolver));
+        if pool.kind == Kind::Node {
+            self.nodes.get_or_init(|| Nodes {
+                pool: Arc::clone(pool),
+                cluster: discovery.cluster(),
+            });
+        }
         self.tasks.spawn(discovery.run(stop.clone()));
         self.tasks.spawn(sample_rates(Arc::clone(pool), stop.clone()));
     }

@@ -28,6 +28,15 @@ impl Seed {
             host: address.host,
         })
     }
+
+    /// The address with its scheme.
+    pub(crate) fn url(&self) -> String {
+        if self.tls {
+            self.to_string()
+        } else {
+            format!("http://{self}")
+        }
+    }
 }
 
 impl fmt::Display for Seed {

@@ -2,6 +2,7 @@
 
 mod guide;
 mod losses;
+mod outages;
 mod process;
 mod rig;
 mod serving;

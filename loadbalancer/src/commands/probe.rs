@@ -104,12 +104,3 @@ impl Probe {
         Err(failure)
     }
 }
-
-/// The address of an instance, with its scheme.
-pub(super) fn url(seed: &Seed) -> String {
-    if seed.tls {
-        seed.to_string()
-    } else {
-        format!("http://{seed}")
-    }
-}

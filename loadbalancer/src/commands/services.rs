@@ -10,7 +10,7 @@ use kv_proto::etcdserverpb::RangeRequest;
 use kv_proto::mvccpb::KeyValue;
 use serde::Serialize;
 
-use super::probe::{Probe, url};
+use super::probe::Probe;
 use crate::routes;
 use crate::services::{self, Announced, SERVICES};
 
@@ -162,7 +162,7 @@ async fn check(probe: &Probe, key: &[u8], announced: &services::Instance) -> Opt
     Some(Instance {
         name: announced.name.clone().unwrap_or_else(|| seed.to_string()),
         key: String::from_utf8_lossy(key).into_owned(),
-        address: url(seed),
+        address: seed.url(),
         protocol: services::protocol_name(announced.protocol),
         paths: announced.paths.iter().map(ToString::to_string).collect(),
         healthy: checked.is_ok(),

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kv_proto::etcdserverpb::ResponseHeader;
 use kv_tls::ClientTls;
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
@@ -35,6 +36,9 @@ use crate::resolve::Resolve;
 use crate::seed::Seed;
 use crate::services::{Announced, HealthPath, Instance, Part, Rejection, Rejections};
 use crate::upstream::{Dial, Limits};
+
+/// Timeout for asking a node that fails its health checks, because the discovery of the others waits for it.
+const UNREADY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How a pool finds and checks its backends.
 #[derive(Debug, Clone)]
@@ -142,6 +146,8 @@ pub(crate) struct Discovery {
     /// Seeds that cannot be backends. The reason has been logged.
     refused: BTreeSet<Seed>,
     members: Vec<Member>,
+    /// The cluster that `members` belongs to.
+    members_cluster_id: Option<u64>,
     source: Option<MemberSource>,
     entries: BTreeMap<SocketAddr, Entry>,
     /// How many addresses of seeds and members were ignored because there are too many.
@@ -161,11 +167,17 @@ impl Discovery {
             rejected: Vec::new(),
             refused: BTreeSet::new(),
             members: Vec::new(),
+            members_cluster_id: None,
             source: None,
             entries: BTreeMap::new(),
             ignored: 0,
             cluster: Arc::default(),
         }
+    }
+
+    /// The cluster that the pool serves.
+    pub(crate) fn cluster(&self) -> Arc<Cluster> {
+        Arc::clone(&self.cluster)
     }
 
     /// Runs until `stop` is cancelled. Then the health checks stop as well.
@@ -197,7 +209,10 @@ impl Discovery {
             .entries
             .values()
             .map(|entry| (&*entry.backend, is_seed(entry)));
-        if self.cluster.choose(backends) {
+        self.cluster.choose(backends);
+
+        let chosen = self.cluster.id();
+        if std::mem::replace(&mut self.members_cluster_id, chosen) != chosen {
             self.members.clear();
             self.source = None;
         }
@@ -215,6 +230,9 @@ impl Discovery {
         self.add_seeds(&mut wanted);
         self.add_instances(&mut wanted, announced);
         if self.pool.kind == Kind::Node {
+            if !self.cluster.is_confirmed() && self.pool.usable() == 0 {
+                self.ask_unready_nodes().await;
+            }
             self.ask_members().await;
             self.add_members(&mut wanted).await;
         }
@@ -278,6 +296,25 @@ impl Discovery {
             Some("the address belongs to this balancer")
         } else {
             None
+        }
+    }
+
+    /// Identifies the nodes while none is healthy, and fetches a member list. The seeds may be cut off from a majority
+    /// that the balancer can reach.
+    async fn ask_unready_nodes(&mut self) {
+        let questions = self
+            .entries
+            .values()
+            .map(|entry| identify_unready(&entry.backend));
+        let answers = futures::future::join_all(questions).await;
+        self.choose_cluster();
+
+        let own = answers
+            .into_iter()
+            .flatten()
+            .filter(|(header, _)| Some(header.cluster_id) == self.members_cluster_id);
+        if let Some((_, members)) = own.max_by_key(|(header, _)| header.raft_term) {
+            self.members = members;
         }
     }
 
@@ -511,6 +548,18 @@ impl Discovery {
         backends.append(&mut draining);
         self.pool.publish(backends);
     }
+}
+
+/// Records the ids of a node that has failed its health check, and returns its member list.
+async fn identify_unready(backend: &Backend) -> Option<(ResponseHeader, Vec<Member>)> {
+    backend.last_check().filter(|check| !check.good)?;
+    let source = MemberSource::new(&backend.dial, UNREADY_TIMEOUT)?;
+    let answer = tokio::time::timeout(UNREADY_TIMEOUT, source.members_without_login());
+    let (header, members) = answer.await.ok()??;
+
+    backend.set_cluster_id(header.cluster_id);
+    backend.set_member_id(header.member_id);
+    Some((header, members))
 }
 
 /// Whether a seed currently resolves to the entry's address.

@@ -32,6 +32,8 @@ pub(crate) struct Instance {
     pub response_timeout: Option<Duration>,
     /// The revision at which it was announced.
     pub since: i64,
+    /// Whether its key has a lease, which means that a program maintains it.
+    pub has_lease: bool,
     /// The display name: the field `name`, or else `host`.
     pub name: Option<String>,
     /// The path of its health check.
@@ -98,6 +100,7 @@ pub(crate) fn parse(kv: &KeyValue) -> Result<Instance, ParseError> {
         paths: parse_paths(&fields.paths)?,
         response_timeout: fields.timeout.map(|timeout| parse_time(&timeout)).transpose()?,
         since: kv.create_revision,
+        has_lease: kv.lease != 0,
         name: fields.name,
         health: fields.health,
         protocol: fields.protocol,

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_client::prefix_end;
+use kv_proto::etcdserverpb::RangeRequest;
 use kv_proto::mvccpb::{Event, KeyValue, event::EventType};
 
 use super::instance::{Instance, parse, service_of};
@@ -25,9 +27,31 @@ pub(crate) struct Change {
     pub new: Option<Arc<Instance>>,
 }
 
+/// What has been learned from the store.
+pub(super) enum Update {
+    /// All keys.
+    All(Vec<KeyValue>),
+    /// All keys of a restored store. Missing instances that had a lease are retained.
+    Restored(Vec<KeyValue>),
+    /// All keys as read without a quorum, or first read with one after that. Only `expired` are retained, because the
+    /// previous list is not reliable.
+    Reset {
+        kvs: Vec<KeyValue>,
+        expired: Vec<KeyValue>,
+    },
+    /// Changes, in order.
+    Events(Vec<Event>),
+    /// Keys that have expired and cannot be written again. Their instances are retained.
+    Expired(Vec<KeyValue>),
+    /// The retained instances have had enough time to announce themselves again.
+    EndRetention,
+}
+
 #[derive(Debug)]
 pub(crate) struct List {
     accepted: Announced,
+    /// The keys in `accepted` that the store has lost.
+    retained: BTreeSet<Bytes>,
     /// Number of instances of each service.
     instances: HashMap<String, usize>,
     rejections: Arc<Rejections>,
@@ -39,17 +63,93 @@ impl List {
     pub(crate) fn new(rejections: Arc<Rejections>) -> List {
         List {
             accepted: Announced::new(),
+            retained: BTreeSet::new(),
             instances: HashMap::new(),
             rejections,
             rejected: HashMap::new(),
         }
     }
 
-    /// Replaces everything that is known.
+    pub(super) fn update(&mut self, update: Update) -> Vec<Change> {
+        let mut changes = match update {
+            Update::All(kvs) => self.replace(&kvs),
+            Update::Restored(kvs) => self.replace_after_restore(&kvs),
+            Update::Reset { kvs, expired } => self.reset(&kvs, expired),
+            Update::Events(events) => events.iter().filter_map(|event| self.apply(event)).collect(),
+            Update::Expired(kvs) => kvs.into_iter().filter_map(|kv| self.retain_expired(kv)).collect(),
+            Update::EndRetention => self.remove_all(&self.retained.clone()),
+        };
+        changes.extend(self.remove_all(&self.superseded()));
+        changes
+    }
+
+    fn replace_after_restore(&mut self, kvs: &[KeyValue]) -> Vec<Change> {
+        let leased = self.accepted.iter().filter(|(_, it)| it.has_lease);
+        self.retained = leased.map(|(key, _)| key.clone()).collect();
+
+        let changes = self.replace(kvs);
+        tracing::info!(
+            missing = self.retained.len(),
+            "the store was restored: retaining the announcements that it lacks"
+        );
+        changes
+    }
+
+    fn reset(&mut self, kvs: &[KeyValue], expired: Vec<KeyValue>) -> Vec<Change> {
+        self.retained.clear();
+        let mut changes = self.replace(kvs);
+        changes.extend(expired.into_iter().filter_map(|kv| self.retain_expired(kv)));
+        changes
+    }
+
+    fn retain_expired(&mut self, mut kv: KeyValue) -> Option<Change> {
+        if self.accepted.contains_key(&kv.key) || parse(&kv).is_err() {
+            return None;
+        }
+
+        // The instance may be dead, so its claim to a path ranks last.
+        kv.create_revision = i64::MAX;
+        let change = self.put(&kv)?;
+        self.retained.insert(change.key.clone());
+        tracing::warn!(key = ?String::from_utf8_lossy(&kv.key), "retaining an expired announcement until it can be written again");
+        Some(change)
+    }
+
+    /// The retained keys whose addresses the store has under other keys. They would outlast the withdrawal of those, or
+    /// lead to another service.
+    fn superseded(&self) -> BTreeSet<Bytes> {
+        if self.retained.is_empty() {
+            return BTreeSet::new();
+        }
+
+        let instances = self
+            .accepted
+            .iter()
+            .filter_map(|(key, it)| Some((key, it.seed.as_ref()?)));
+        let (retained, stored): (Vec<_>, Vec<_>) =
+            instances.partition(|(key, _)| self.retained.contains(*key));
+        let addresses: BTreeSet<_> = stored.into_iter().map(|(_, seed)| seed).collect();
+        let superseded = retained.into_iter().filter(|(_, seed)| addresses.contains(seed));
+        superseded.map(|(key, _)| key.clone()).collect()
+    }
+
+    fn remove_all(&mut self, keys: &BTreeSet<Bytes>) -> Vec<Change> {
+        keys.iter().filter_map(|key| self.remove(key)).collect()
+    }
+
+    fn remove(&mut self, key: &Bytes) -> Option<Change> {
+        self.rejected.remove(key);
+        self.set(key, None)
+    }
+
+    /// Replaces everything that is known, except for the retained announcements.
     pub(crate) fn replace(&mut self, kvs: &[KeyValue]) -> Vec<Change> {
         let listed: BTreeSet<&Bytes> = kvs.iter().map(|kv| &kv.key).collect();
         self.rejected.retain(|key, _| listed.contains(key));
-        let gone = self.accepted.keys().filter(|key| !listed.contains(key));
+        let gone = self
+            .accepted
+            .keys()
+            .filter(|key| !listed.contains(key) && !self.retained.contains(*key));
         let gone: Vec<Bytes> = gone.cloned().collect();
         let mut changes: Vec<Change> = gone.iter().filter_map(|key| self.set(key, None)).collect();
         changes.extend(kvs.iter().filter_map(|kv| self.put(kv)));
@@ -61,8 +161,7 @@ impl List {
         if event.r#type() == EventType::Put {
             return self.put(kv);
         }
-        self.rejected.remove(&kv.key);
-        self.set(&kv.key, None)
+        self.remove(&kv.key)
     }
 
     fn put(&mut self, kv: &KeyValue) -> Option<Change> {
@@ -106,6 +205,7 @@ impl List {
     }
 
     fn set(&mut self, key: &Bytes, new: Option<Arc<Instance>>) -> Option<Change> {
+        self.retained.remove(key);
         // The key shares its memory with the whole response of the store.
         let key = Bytes::copy_from_slice(key);
         let old = match &new {
@@ -123,6 +223,16 @@ impl List {
             _ => {}
         }
         (old != new).then_some(Change { key, old, new })
+    }
+}
+
+/// The request for the keys with a prefix.
+pub(super) fn range_of(prefix: &str) -> RangeRequest {
+    RangeRequest {
+        key: prefix.to_owned().into(),
+        range_end: prefix_end(prefix.as_bytes()),
+        limit: KEYS_MAX.into(),
+        ..RangeRequest::default()
     }
 }
 
@@ -221,6 +331,45 @@ mod tests {
             !take(&mut known, &put("services/admin/a", reserved)),
             "an instance without an address"
         );
+    }
+
+    fn announcement(instance: &str, host: &str, lease: i64) -> KeyValue {
+        KeyValue {
+            key: format!("services/web/{instance}").into(),
+            value: format!(r#"{{"address":"{host}:1"}}"#).into(),
+            lease,
+            ..KeyValue::default()
+        }
+    }
+
+    #[test]
+    fn lost_announcements_are_retained_until_they_could_have_returned() {
+        let [a, b, c] = ["a", "b", "c"].map(|name| announcement(name, name, 7));
+        let mut known = List::new(Arc::default());
+        known.update(Update::All(vec![a.clone(), b, announcement("manual", "m", 0)]));
+
+        known.update(Update::Restored(Vec::new()));
+        known.update(Update::Expired(vec![c]));
+        known.update(Update::All(vec![a]));
+        assert_eq!(shown(&known), ["web a:1", "web b:1", "web c:1"]);
+
+        known.update(Update::EndRetention);
+        assert_eq!(shown(&known), ["web a:1"]);
+    }
+
+    #[test]
+    fn a_retained_announcement_does_not_outlast_the_withdrawal_of_its_successor() {
+        let mut known = List::new(Arc::default());
+        known.update(Update::Expired(vec![announcement("old", "a", 7)]));
+        known.update(Update::All(vec![announcement("new", "a", 8)]));
+        assert_eq!(shown(&known), ["web a:1"]);
+
+        known.update(Update::Events(vec![event(
+            EventType::Delete,
+            "services/web/new",
+            "",
+        )]));
+        assert!(known.accepted.is_empty());
     }
 
     #[test]

@@ -2,67 +2,61 @@
 //! instance as JSON: `address` is its URL, and the optional `path` is where clients reach the service. The key
 //! `services/<name>` itself reserves paths for the service.
 //!
-//! The list is read once and then watched from that revision. While the store does not respond, the last list
-//! remains in use.
+//! While the store does not respond, the last list remains in use. `reader` describes the other failures of the store.
 
+mod expired;
 mod fields;
 mod instance;
 mod list;
+mod reader;
 mod rejections;
+mod source;
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use kv_client::{Client, Followed};
 use tokio::sync::{mpsc, watch};
 
 pub(crate) use self::fields::{HealthPath, protocol_name};
 pub(crate) use self::instance::{Instance, SERVICES, is_name, parse};
 pub(crate) use self::list::{Announced, Change, List};
-use self::list::{KEYS_MAX, too_many_keys};
+use self::list::{KEYS_MAX, Update, too_many_keys};
+use self::reader::Reader;
 pub(crate) use self::rejections::{Listed, Part, Rejection, Rejections, Summary};
-
-/// Pause before the list is read again.
-const PAUSE: Duration = Duration::from_millis(500);
+pub(crate) use self::source::{Nodes, Sources};
 
 /// Follows the keys with a prefix. The first list is sent even if it is empty, because the receiver waits for it.
 pub(crate) async fn follow(
-    client: Client,
+    sources: Sources,
     prefix: String,
     rejections: Arc<Rejections>,
     found: mpsc::Sender<Vec<Change>>,
 ) {
-    let mut followed = client.follow(prefix.clone()).list_at_most(KEYS_MAX);
+    let (sender, updates) = mpsc::channel(1);
+    let reader = Reader::new(sources, prefix.clone(), sender);
+    tokio::select! {
+        () = Box::pin(reader.run()) => {}
+        () = apply_updates(updates, &prefix, rejections, found) => {}
+    }
+}
+
+async fn apply_updates(
+    mut updates: mpsc::Receiver<Update>,
+    prefix: &str,
+    rejections: Arc<Rejections>,
+    found: mpsc::Sender<Vec<Change>>,
+) {
     let mut list = List::new(Arc::clone(&rejections));
     let mut _truncated = None;
-    let mut is_reported = false;
-    loop {
-        let news = match followed.next().await {
-            Ok(news) => news,
-            Err(error) => {
-                if !std::mem::replace(&mut is_reported, true) {
-                    tracing::warn!(prefix, %error, "cannot read the list of instances; keeping the last one");
-                }
-                tokio::time::sleep(PAUSE).await;
-                continue;
-            }
-        };
-        if let Followed::All(kvs) = &news {
-            is_reported = false;
-            let report = || rejections.report(Part::Key, None, format_args!("{prefix}…"), too_many_keys());
-            _truncated = (kvs.len() == KEYS_MAX as usize).then(report);
+    while let Some(update) = updates.recv().await {
+        if let Update::All(kvs) | Update::Restored(kvs) | Update::Reset { kvs, .. } = &update {
+            _truncated = (kvs.len() == KEYS_MAX as usize)
+                .then(|| rejections.report(Part::Key, None, format_args!("{prefix}…"), too_many_keys()));
         }
-        let read = move || {
-            let changes = match news {
-                Followed::All(kvs) => list.replace(&kvs),
-                Followed::Events(events) => events.iter().filter_map(|event| list.apply(event)).collect(),
-            };
-            (list, changes)
-        };
-        let Some((read, changes)) = off_the_workers(read).await else {
+
+        let Some((changes, updated)) = off_the_workers(move || (list.update(update), list)).await else {
             return;
         };
-        list = read;
+        list = updated;
         if found.send(changes).await.is_err() {
             return;
         }

@@ -255,6 +255,63 @@ async fn only_one_cluster_is_served() {
     assert_eq!(client.call("/etcdserverpb.KV/Put", "x").await.status, "0");
 }
 
+#[tokio::test]
+async fn a_cluster_with_most_seeds_takes_over_only_from_one_that_is_down() {
+    let members = Members::default();
+    let old = member_of(0xa, 1, &members).await;
+    let restored = [
+        member_of(0xb, 2, &members).await,
+        member_of(0xb, 3, &members).await,
+    ];
+    let rig = Rig::nodes(&[&old]).await;
+
+    rig.names
+        .set("nodes", [old.addr, restored[0].addr, restored[1].addr]);
+    rig.until(Kind::Node, "one up, two wrong", |pool| {
+        let wrong = pool.backends.iter().filter(|b| b.state == State::WrongCluster);
+        pool.usable == 1 && wrong.count() == 2
+    })
+    .await;
+
+    old.kill();
+    rig.until_usable(Kind::Node, 2).await;
+}
+
+#[tokio::test]
+async fn a_seed_without_a_quorum_leads_to_the_other_members() {
+    let members = Members::default();
+    let cut_off = member_of(0xa, 1, &members).await;
+    let healthy = member_of(0xa, 2, &members).await;
+    *members.lock().unwrap() = vec![(1, vec![url(cut_off.addr)]), (2, vec![url(healthy.addr)])];
+    cut_off.ready.store(503, std::sync::atomic::Ordering::SeqCst);
+
+    let rig = Rig::start(config()).await;
+    rig.names.set("nodes", [cut_off.addr]);
+    rig.until_usable(Kind::Node, 1).await;
+    assert_eq!(rig.backend(Kind::Node, healthy.addr).unwrap().state, State::Up);
+}
+
+#[tokio::test]
+async fn a_healthy_cluster_replaces_one_that_never_had_a_quorum() {
+    let members = Members::default();
+    let stray = member_of(0xa, 1, &members).await;
+    let healthy = member_of(0xb, 2, &members).await;
+    stray.ready.store(503, std::sync::atomic::Ordering::SeqCst);
+
+    let rig = Rig::start(config()).await;
+    rig.names.set("nodes", [stray.addr]);
+    rig.until(Kind::Node, "identified", |pool| {
+        pool.backends.iter().any(|b| b.cluster_id.is_some())
+    })
+    .await;
+
+    rig.names.set("nodes", [stray.addr, healthy.addr]);
+    rig.until(Kind::Node, "one up, one wrong", |pool| {
+        pool.usable == 1 && pool.backends.iter().any(|b| b.state == State::WrongCluster)
+    })
+    .await;
+}
+
 /// etcd has /health and no /readyz.
 #[tokio::test]
 async fn servers_without_readyz_are_checked_with_health() {

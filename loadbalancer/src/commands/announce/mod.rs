@@ -21,7 +21,7 @@ pub use self::args::{Args, Invalid};
 use self::child::Child;
 pub use self::child::run_helper;
 use self::signals::Signals;
-use super::probe::{Probe, url};
+use super::probe::Probe;
 use super::services::warnings_of;
 use crate::seed::Seed;
 use crate::services::Instance;
@@ -172,7 +172,7 @@ impl Announcer {
         while let Err(check) = self.probe.check(&self.seed, &self.instance).await {
             if Instant::now() >= warn_at {
                 warn_at = Instant::now() + WARN_EVERY;
-                let address = url(&self.seed);
+                let address = self.seed.url();
                 tracing::warn!(
                     "not announced yet, because {address} does not pass its health check: {check}"
                 );

@@ -1,0 +1,52 @@
+//! Finds the announcements that have expired and cannot be written again, because the store has an alarm or no quorum.
+//!
+//! Watch events do not say why a key was deleted, but the store's history does. It also serves a balancer that was not
+//! running at the time.
+
+use std::collections::BTreeSet;
+
+use kv_client::internals::serializable_history;
+use kv_client::{Client, Error, HistoryRequest};
+use kv_proto::etcdserverpb::{AlarmRequest, RangeRequest};
+use kv_proto::mvccpb::KeyValue;
+
+use super::list::range_of;
+
+/// How many revisions of the history are searched, and how many keys of each.
+const REVISIONS_MAX: usize = 1000;
+const KEYS_PER_REVISION_MAX: usize = 20;
+
+/// Whether the store has an alarm. Every kind of alarm makes it reject announcements.
+pub(super) async fn has_alarm(client: &Client) -> Result<bool, Error> {
+    Ok(!client.alarm(AlarmRequest::default()).await?.alarms.is_empty())
+}
+
+/// The keys that have expired since the last put below `prefix`. That put shows that instances which expired before it
+/// could have announced themselves again.
+pub(super) async fn since_last_put(client: &Client, prefix: &str) -> Result<Vec<KeyValue>, Error> {
+    let mut request = HistoryRequest::prefix(prefix.to_owned());
+    request.limit = REVISIONS_MAX;
+    request.keys = KEYS_PER_REVISION_MAX;
+    let history = serializable_history(client, &request).await?;
+
+    let expiries: Vec<_> = history
+        .revisions
+        .iter()
+        .take_while(|it| it.created + it.updated == 0 && it.revision > history.compacted)
+        .filter(|it| it.author.lease.is_some())
+        .collect();
+    let Some(oldest) = expiries.last() else {
+        return Ok(Vec::new());
+    };
+
+    let before = RangeRequest {
+        revision: oldest.revision - 1,
+        serializable: true,
+        ..range_of(prefix)
+    };
+    let changes = expiries.iter().flat_map(|expiry| &expiry.changes);
+    let keys: BTreeSet<_> = changes.map(|change| &change.key.0).collect();
+    let mut kvs = client.range(before).await?.kvs;
+    kvs.retain(|kv| keys.contains(&kv.key));
+    Ok(kvs)
+}

@@ -1,0 +1,350 @@
+//! Reads announcements from the store, and tells their withdrawal from their loss.
+//!
+//! The list is read from one node and then watched there. After any interruption it is read again, because the store may
+//! have been restored meanwhile. These reads are linearizable. Serializable reads, which need no quorum, are used only
+//! until the first of them succeeds, so a lagging node never undoes a change.
+//!
+//! Announcements that a restore has lost, or that have expired and cannot be written again, are retained until the store
+//! has accepted writes for [`GRACE`]. Until then, health checks alone decide whether their instances get requests.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use kv_client::internals::without_login;
+use kv_client::{Client, Error, Watch, WatchItem};
+use kv_proto::etcdserverpb::{RangeRequest, RangeResponse, WatchCreateRequest};
+use kv_proto::mvccpb::{KeyValue, event::EventType};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{Instant, sleep};
+
+use super::expired;
+use super::list::{Update, range_of};
+use super::source::{Source, Sources};
+
+/// Time that instances have to announce themselves again, once the store accepts writes.
+const GRACE: Duration = Duration::from_secs(30);
+/// Pause after a failure.
+const PAUSE: Duration = Duration::from_millis(500);
+/// Pause while no node is known, or before another one is used. Requests may be waiting for the list.
+const SHORT_PAUSE: Duration = Duration::from_millis(20);
+/// How long a starting balancer waits for a usable node before it reads from the others.
+const QUORUM_WAIT: Duration = Duration::from_millis(200);
+/// Interval at which alarms are checked while announcements are retained.
+const ALARM_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    #[error(transparent)]
+    Store(#[from] Error),
+    #[error("the node belongs to another cluster")]
+    OtherCluster,
+}
+
+/// The state of the store that the list reflects.
+#[derive(Clone, Copy)]
+struct Position {
+    cluster_id: u64,
+    revision: i64,
+    is_linearizable: bool,
+}
+
+pub(super) struct Reader {
+    sources: Sources,
+    prefix: String,
+    updates: mpsc::Sender<Update>,
+    position: Mutex<Option<Position>>,
+    /// Whether the list may contain announcements that the store lacks.
+    is_retaining: AtomicBool,
+    /// Whether a failure has been logged since the list was last read.
+    has_warned: AtomicBool,
+}
+
+impl Reader {
+    pub(super) fn new(sources: Sources, prefix: String, updates: mpsc::Sender<Update>) -> Reader {
+        Reader {
+            sources,
+            prefix,
+            updates,
+            position: Mutex::default(),
+            is_retaining: AtomicBool::default(),
+            has_warned: AtomicBool::default(),
+        }
+    }
+
+    /// Sends updates until it is dropped.
+    pub(super) async fn run(self) {
+        tokio::join!(self.follow_any_node(), self.read_without_quorum());
+    }
+
+    async fn follow_any_node(&self) {
+        let mut turn = 0;
+        loop {
+            let candidates = self.sources.candidates();
+            if !candidates.is_empty() {
+                let source = &candidates[turn % candidates.len()];
+                turn += 1;
+                tokio::select! {
+                    () = self.follow_or_pause(&source.client) => {}
+                    () = self.sources.superseded(source) => {}
+                }
+            }
+            sleep(SHORT_PAUSE).await;
+        }
+    }
+
+    async fn follow_or_pause(&self, client: &Client) {
+        let started = Instant::now();
+        if let Err(error) = self.follow(client).await
+            && !self.has_warned.swap(true, Relaxed)
+        {
+            tracing::warn!(prefix = self.prefix, %error, "cannot read the list of instances; keeping the last one");
+        }
+        tokio::time::sleep_until(started + PAUSE).await;
+    }
+
+    /// Reads the list and follows it, until the watch is interrupted.
+    async fn follow(&self, client: &Client) -> Result<(), ReadError> {
+        let range = range_of(&self.prefix);
+        let list = client.range(range.clone()).await?;
+        let header = list.header.unwrap_or_default();
+        let request = WatchCreateRequest {
+            key: range.key,
+            range_end: range.range_end,
+            start_revision: header.revision + 1,
+            ..WatchCreateRequest::default()
+        };
+        let watch = client.watch(request).await?;
+        if self.sources.is_foreign(header.cluster_id) || watch.header().cluster_id != header.cluster_id {
+            return Err(ReadError::OtherCluster);
+        }
+
+        self.has_warned.store(false, Relaxed);
+        self.send_list(client, list, true).await;
+
+        let deleted = Notify::new();
+        tokio::select! {
+            ended = self.send_events(watch, &deleted) => Ok(ended?),
+            () = self.manage_retention(client, &deleted) => Ok(()),
+        }
+    }
+
+    async fn send_events(&self, mut watch: Watch, deleted: &Notify) -> Result<(), Error> {
+        while let Some(WatchItem::Events { events, revision }) = watch.next().await.transpose()? {
+            if let Some(position) = &mut *self.position.lock() {
+                position.revision = revision;
+            }
+            let has_deletion = events.iter().any(|event| event.r#type() == EventType::Delete);
+            self.send(Update::Events(events)).await;
+            if has_deletion {
+                deleted.notify_one();
+            }
+        }
+        Ok(())
+    }
+
+    /// Retains what expires during an alarm, and ends the retention after [`GRACE`]. Never returns. It runs beside the
+    /// watch, so that a withdrawal never waits for its requests.
+    async fn manage_retention(&self, client: &Client, deleted: &Notify) {
+        let mut writable_since = Instant::now();
+        let mut needs_search = true;
+        loop {
+            match expired::has_alarm(client).await {
+                Ok(true) => {
+                    writable_since = Instant::now();
+                    needs_search = needs_search && !self.retain_expired(client).await;
+                }
+                Err(error) if !error.is_refusal() => writable_since = Instant::now(),
+                Ok(false) | Err(_) => needs_search = false,
+            }
+
+            if self.is_retaining.load(Relaxed) && writable_since.elapsed() >= GRACE {
+                self.send(Update::EndRetention).await;
+                self.is_retaining.store(false, Relaxed);
+            }
+
+            tokio::select! {
+                () = deleted.notified() => needs_search = true,
+                () = sleep(ALARM_INTERVAL), if needs_search || self.is_retaining.load(Relaxed) => {}
+            }
+        }
+    }
+
+    /// Returns false if it should be tried again.
+    async fn retain_expired(&self, client: &Client) -> bool {
+        match self.find_expired(client).await {
+            Ok(kvs) => {
+                self.is_retaining.fetch_or(!kvs.is_empty(), Relaxed);
+                self.send(Update::Expired(kvs)).await;
+                true
+            }
+            Err(error) => error.is_refusal(),
+        }
+    }
+
+    async fn find_expired(&self, client: &Client) -> Result<Vec<KeyValue>, Error> {
+        let found = expired::since_last_put(client, &self.prefix).await;
+        found.inspect_err(
+            |error| tracing::debug!(%error, "cannot search the history for expired announcements"),
+        )
+    }
+
+    /// Uses the newest list that any node has, until there is a linearizable one.
+    async fn read_without_quorum(&self) {
+        sleep(QUORUM_WAIT).await;
+        while self
+            .position
+            .lock()
+            .is_none_or(|position| !position.is_linearizable)
+        {
+            let candidates = self.sources.candidates();
+            if candidates.is_empty() || self.sources.has_usable_node() {
+                sleep(SHORT_PAUSE).await;
+                continue;
+            }
+
+            let reads: FuturesUnordered<_> =
+                candidates.iter().map(|source| self.read_local(source)).collect();
+            reads.count().await;
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn read_local(&self, source: &Source) {
+        let request = RangeRequest {
+            serializable: true,
+            ..range_of(&self.prefix)
+        };
+        let client = without_login(&source.client);
+        match client.range(request).await {
+            Ok(list) => self.send_list(&client, list, false).await,
+            Err(error) => tracing::debug!(%error, "cannot read the list of instances without a quorum"),
+        }
+    }
+
+    /// Sends a complete list, unless a better one is known.
+    async fn send_list(&self, client: &Client, list: RangeResponse, is_linearizable: bool) {
+        let header = list.header.unwrap_or_default();
+        let new = Position {
+            cluster_id: header.cluster_id,
+            revision: header.revision,
+            is_linearizable,
+        };
+        let known = *self.position.lock();
+        if !new.replaces(known, self.sources.cluster_id()) {
+            return;
+        }
+
+        let mut expired = Vec::new();
+        if new.needs_reset(known) {
+            expired = self.find_expired(client).await.unwrap_or_default();
+        }
+
+        // Nothing waits after this, so the position always belongs to the last list that was sent.
+        let Ok(permit) = self.updates.reserve().await else {
+            return;
+        };
+        if let Some(update) = self.advance(new, list.kvs, expired) {
+            permit.send(update);
+        }
+    }
+
+    /// Records the position of a list. `None` if another node has supplied a better one meanwhile.
+    fn advance(&self, new: Position, kvs: Vec<KeyValue>, expired: Vec<KeyValue>) -> Option<Update> {
+        let mut position = self.position.lock();
+        if !new.replaces(*position, self.sources.cluster_id()) {
+            return None;
+        }
+        if !new.is_linearizable {
+            tracing::info!(
+                prefix = self.prefix,
+                revision = new.revision,
+                "no node is ready: using a list of instances that may be outdated"
+            );
+        }
+
+        let old = position.replace(new);
+        if new.needs_reset(old) {
+            self.is_retaining.store(!expired.is_empty(), Relaxed);
+            Some(Update::Reset { kvs, expired })
+        } else if old.is_some_and(|old| new.is_restore_of(old)) {
+            self.is_retaining.store(true, Relaxed);
+            Some(Update::Restored(kvs))
+        } else {
+            Some(Update::All(kvs))
+        }
+    }
+
+    async fn send(&self, update: Update) {
+        // The receiver ends only together with the reader.
+        let _ = self.updates.send(update).await;
+    }
+}
+
+impl Position {
+    /// Whether a list at this position should replace the known one.
+    fn replaces(self, known: Option<Position>, served_cluster: Option<u64>) -> bool {
+        if served_cluster.is_some_and(|id| id != self.cluster_id) {
+            return false;
+        }
+        match known {
+            None => true,
+            Some(known) if self.is_linearizable || known.is_linearizable => self.is_linearizable,
+            Some(known) if known.cluster_id == self.cluster_id => self.revision > known.revision,
+            Some(_) => served_cluster.is_some(),
+        }
+    }
+
+    /// Nothing is carried over from a list that was read without a quorum: it may have come from a lagging node, or from
+    /// a stray node of another cluster.
+    fn needs_reset(self, old: Option<Position>) -> bool {
+        !old.unwrap_or(self).is_linearizable
+    }
+
+    fn is_restore_of(self, old: Position) -> bool {
+        self.cluster_id != old.cluster_id || self.revision < old.revision
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn local(cluster_id: u64, revision: i64) -> Position {
+        Position {
+            cluster_id,
+            revision,
+            is_linearizable: false,
+        }
+    }
+
+    fn linearizable(cluster_id: u64, revision: i64) -> Position {
+        Position {
+            cluster_id,
+            revision,
+            is_linearizable: true,
+        }
+    }
+
+    #[test]
+    fn a_list_is_never_replaced_by_a_stale_or_foreign_one() {
+        assert!(local(1, 5).replaces(None, None));
+        assert!(local(1, 6).replaces(Some(local(1, 5)), None));
+        assert!(!local(1, 4).replaces(Some(local(1, 5)), None));
+        assert!(!local(1, 9).replaces(Some(linearizable(1, 5)), Some(1)));
+        assert!(linearizable(1, 2).replaces(Some(local(1, 5)), Some(1)));
+
+        assert!(!local(2, 9).replaces(Some(local(1, 5)), None));
+        assert!(!linearizable(2, 9).replaces(None, Some(1)));
+        assert!(local(2, 1).replaces(Some(local(1, 5)), Some(2)));
+    }
+
+    #[test]
+    fn a_restore_changes_the_cluster_or_lowers_the_revision() {
+        assert!(linearizable(2, 9).is_restore_of(linearizable(1, 5)));
+        assert!(linearizable(1, 4).is_restore_of(linearizable(1, 5)));
+        assert!(!linearizable(1, 5).is_restore_of(linearizable(1, 5)));
+    }
+}

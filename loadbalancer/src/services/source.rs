@@ -1,0 +1,100 @@
+//! Chooses the storage nodes from which announcements are read.
+//!
+//! They come from the balancer's own pool. A client of the seeds would know neither the other members nor which nodes
+//! belong to another cluster, and would stay with the first address of a name even if that node is cut off.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kv_client::Client;
+use kv_client::internals::client_of_node;
+
+use crate::backend::Backend;
+use crate::cluster::Cluster;
+use crate::pool::Pool;
+use crate::seed::Seed;
+
+/// Interval at which the node in use is compared with the others.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The storage nodes that the balancer knows.
+#[derive(Clone)]
+pub(crate) struct Nodes {
+    pub pool: Arc<Pool>,
+    pub cluster: Arc<Cluster>,
+}
+
+/// Where announcements can be read.
+pub(crate) struct Sources {
+    /// Has the credentials and the TLS settings.
+    pub store: Client,
+    /// `None` if the balancer does not serve this store. Then the client chooses among its own endpoints.
+    pub nodes: Option<Nodes>,
+}
+
+/// A node to read from.
+pub(super) struct Source {
+    pub client: Client,
+    backend: Option<Arc<Backend>>,
+}
+
+impl Sources {
+    /// The usable nodes or, if there are none, those that have failed a health check.
+    pub(super) fn candidates(&self) -> Vec<Source> {
+        let Some(nodes) = &self.nodes else {
+            let client = self.store.clone();
+            return vec![Source {
+                client,
+                backend: None,
+            }];
+        };
+
+        let mut backends = nodes.pool.backends().to_vec();
+        if self.has_usable_node() {
+            backends.retain(|backend| backend.is_usable());
+        } else {
+            backends.retain(|backend| !backend.is_barred() && backend.last_check().is_some());
+        }
+        backends
+            .into_iter()
+            .filter_map(|backend| self.source(backend))
+            .collect()
+    }
+
+    fn source(&self, backend: Arc<Backend>) -> Option<Source> {
+        let name = backend.dial.server_name();
+        let seed = Seed {
+            host: name.map_or_else(|| backend.addr.ip().to_string(), str::to_owned),
+            port: backend.addr.port(),
+            tls: name.is_some(),
+        };
+        Some(Source {
+            client: client_of_node(&self.store, &seed.url(), backend.addr).ok()?,
+            backend: Some(backend),
+        })
+    }
+
+    pub(super) fn has_usable_node(&self) -> bool {
+        self.nodes.as_ref().is_some_and(|nodes| nodes.pool.usable() > 0)
+    }
+
+    /// The id of the cluster that is served, once it is known.
+    pub(super) fn cluster_id(&self) -> Option<u64> {
+        self.nodes.as_ref()?.cluster.id()
+    }
+
+    /// Whether the balancer serves another cluster than this one.
+    pub(super) fn is_foreign(&self, cluster_id: u64) -> bool {
+        self.cluster_id().is_some_and(|served| served != cluster_id)
+    }
+
+    /// Resolves once another node should be used.
+    pub(super) async fn superseded(&self, source: &Source) {
+        let Some(backend) = &source.backend else {
+            return std::future::pending().await;
+        };
+        while !backend.is_barred() && (backend.is_usable() || !self.has_usable_node()) {
+            tokio::time::sleep(REVIEW_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! A healthy service stays reachable through the balancer while the store fails.
+
+use std::path::Path;
+
+use kv_client::{Client, Config};
+use kv_proto::etcdserverpb::alarm_request::AlarmAction;
+use kv_proto::etcdserverpb::{AlarmRequest, AlarmType, DeleteRangeRequest, PutRequest};
+use serde_json::json;
+
+use super::rig::{get, url};
+use crate::harness::{
+    Browser, Cluster, Execute, Launcher, Process, client_command, eventually, free_ports, put_request,
+    quorate,
+};
+use crate::routes::serve;
+
+/// A TTL that outlasts every test.
+const LONG_TTL_S: i64 = 3600;
+
+struct Balancer {
+    process: Process,
+    port: u16,
+}
+
+impl Balancer {
+    fn start(dir: &Path, flags: &str) -> Balancer {
+        let port = free_ports(3);
+        let [http, client, stats] = [0, 1, 2].map(|at| format!("127.0.0.1:{}", port + at));
+        let line = format!(
+            "balancer {flags} --check-timeout 10s --listen-http {http} --listen-client {client} --listen-stats {stats}"
+        );
+        let process = Process::start(&format!("balancer-{port}"), dir, line.split(' '));
+        Balancer { process, port }
+    }
+
+    async fn until_status(&self, path: &str, status: u16) {
+        eventually(path, || async {
+            match Browser::new(url(self.port)).page(path).await? {
+                (found, _) if found == status => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await;
+    }
+}
+
+/// Starts a service at `/NAME`, and announces it once. Nothing writes the key again if it is lost.
+async fn announce(client: &Client, name: &'static str, lease: i64) {
+    let value = json!({"address": serve(name).await, "path": format!("/{name}")});
+    let request = PutRequest {
+        lease,
+        ..put_request(format!("services/{name}/1"), value.to_string())
+    };
+    eventually("the announcement", || async {
+        client
+            .put(request.clone())
+            .await
+            .map_err(|error| error.to_string())
+    })
+    .await;
+}
+
+async fn withdraw(client: &Client, name: &str) {
+    let request = DeleteRangeRequest {
+        key: format!("services/{name}/1").into(),
+        ..DeleteRangeRequest::default()
+    };
+    eventually("the withdrawal", || async {
+        client
+            .delete_range(request.clone())
+            .await
+            .map_err(|error| error.to_string())
+    })
+    .await;
+}
+
+async fn long_lease(client: &Client) -> i64 {
+    client.lease_grant(LONG_TTL_S, 0).await.unwrap().id
+}
+
+async fn until_last_node_has(cluster: &Cluster, announcements: usize) {
+    eventually("the announcements", || async {
+        let keys = cluster.keys_on(cluster.nodes.len() - 1, "services/").await;
+        (keys.len() == announcements)
+            .then_some(())
+            .ok_or(format!("{keys:?}"))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_balancer_that_starts_without_a_quorum_has_routes() {
+    let mut cluster = Launcher::new(3).start().await;
+    let client = cluster.client();
+    announce(&client, "site", 0).await;
+    let lease = client.lease(5).await.unwrap();
+    announce(&client, "expired", lease.id()).await;
+    until_last_node_has(&cluster, 2).await;
+    drop(lease);
+    until_last_node_has(&cluster, 1).await;
+    cluster.nodes[0].kill();
+    cluster.nodes[1].kill();
+
+    let seeds = cluster.addresses();
+    let balancers = ["--web-routes", "--web-service site --user not:needed"]
+        .map(|flags| Balancer::start(cluster.dir(), &format!("--seed {seeds} {flags}")));
+    for balancer in &balancers {
+        balancer.until_status("/site", 200).await;
+    }
+    balancers[0].until_status("/expired", 200).await;
+
+    cluster.nodes[0].start_again();
+    withdraw(&client, "site").await;
+    for balancer in &balancers {
+        balancer.until_status("/site", 503).await;
+    }
+    assert_eq!(get(balancers[0].port, "/expired").await.unwrap(), "expired");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_space_only_withdrawn_instances_lose_their_routes() {
+    let cluster = Launcher::new(1).start().await;
+    let client = cluster.client();
+    let flags = format!("--seed {} --web-routes", cluster.addresses());
+    let running = Balancer::start(cluster.dir(), &flags);
+    let expiring = client.lease(5).await.unwrap();
+    let revoked = long_lease(&client).await;
+    announce(&client, "deleted", expiring.id()).await;
+    announce(&client, "revoked", revoked).await;
+    announce(&client, "expired", expiring.id()).await;
+    running.until_status("/expired", 200).await;
+
+    let alarm = AlarmRequest {
+        action: AlarmAction::Activate.into(),
+        alarm: AlarmType::Nospace.into(),
+        member_id: expiring.header().member_id,
+    };
+    client.alarm(alarm).await.unwrap();
+    withdraw(&client, "deleted").await;
+    drop(expiring);
+    running
+        .process
+        .until_logged("retaining an expired announcement")
+        .await;
+    client.lease_revoke(revoked).await.unwrap();
+
+    let started_later = Balancer::start(cluster.dir(), &flags);
+    for (balancer, withdrawn) in [(running, 503), (started_later, 404)] {
+        balancer.until_status("/expired", 200).await;
+        balancer.until_status("/deleted", withdrawn).await;
+        balancer.until_status("/revoked", withdrawn).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_balancer_follows_a_restore_and_retains_what_the_backup_lacks() {
+    let mut cluster = Launcher::new(1).start().await;
+    let client = cluster.client();
+    let backup = cluster.dir().join("backup.db");
+    client_command(&cluster.endpoints(), "snapshot save")
+        .arg(&backup)
+        .run_async()
+        .await
+        .assert_success();
+
+    let balancer = Balancer::start(
+        cluster.dir(),
+        &format!("--seed {} --web-routes", cluster.addresses()),
+    );
+    announce(&client, "before", long_lease(&client).await).await;
+    balancer.until_status("/before", 200).await;
+
+    cluster.kill_all();
+    cluster.wipe(0);
+    let mut restore = quorate();
+    restore.args(["snapshot", "restore"]).arg(&backup);
+    restore.arg("--data-dir").arg(&cluster.members[0].data_dir);
+    restore.run_async().await.assert_success();
+    cluster.start_all();
+
+    announce(&client, "after", 0).await;
+    balancer.until_status("/after", 200).await;
+    assert_eq!(get(balancer.port, "/before").await.unwrap(), "before");
+
+    announce(&client, "before", 0).await;
+    withdraw(&client, "before").await;
+    balancer.until_status("/before", 503).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn announcements_of_another_cluster_are_not_used() {
+    let mut ours = Launcher::new(1).start().await;
+    let mut theirs = Launcher::new(1).prepare();
+    let flags = format!("--seed {},{} --web-routes", theirs.addresses(), ours.addresses());
+    let balancer = Balancer::start(ours.dir(), &flags);
+    announce(&ours.client(), "first", 0).await;
+    balancer.until_status("/first", 200).await;
+
+    ours.kill_all();
+    theirs.start_all();
+    announce(&theirs.client(), "foreign", 0).await;
+    balancer.process.until_logged("belongs to another cluster").await;
+
+    ours.start_all();
+    announce(&ours.client(), "second", 0).await;
+    balancer.until_status("/second", 200).await;
+    // A path that has ever had a route would return 503.
+    balancer.until_status("/foreign", 404).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn announcements_are_followed_over_tls_after_the_only_seed_has_died() {
+    let dir = tempfile::tempdir().unwrap();
+    let certs = dir.path().join("certs").display().to_string();
+    quorate()
+        .args(["certs", &certs])
+        .run_async()
+        .await
+        .assert_success();
+    let ca = format!("{certs}/client-ca.pem");
+    let flags = format!(
+        "--cert-file={certs}/server.pem --key-file={certs}/server-key.pem --peer-cert-file={certs}/peer.pem \
+         --peer-key-file={certs}/peer-key.pem --peer-trusted-ca-file={certs}/peer-ca.pem"
+    );
+    let mut cluster = Launcher::new(3).https().flags(flags.split(' ')).prepare();
+    cluster.start_all();
+
+    let mut config = Config::new(cluster.urls());
+    config.tls.ca = Some(ca.clone().into());
+    let client = Client::new(config).unwrap();
+    let seed = cluster.members[0].client_url.replace("127.0.0.1", "localhost");
+    let balancer = Balancer::start(
+        dir.path(),
+        &format!("--seed {seed} --backend-cacert {ca} --web-routes"),
+    );
+    announce(&client, "site", 0).await;
+    balancer.until_status("/site", 200).await;
+    for member in &cluster.members {
+        balancer
+            .process
+            .until_logged(&format!("backend found backend={}", member.address()))
+            .await;
+    }
+
+    cluster.nodes[0].kill();
+    withdraw(&client, "site").await;
+    balancer.until_status("/site", 503).await;
+}
