@@ -7,6 +7,8 @@ mod call;
 mod coverage;
 mod hashes;
 pub mod history;
+#[doc(hidden)]
+pub mod internals;
 mod leases;
 mod lives;
 mod locks;
@@ -30,19 +32,6 @@ use revisions::Known;
 pub use history::{Answer, Outcome, Record, Reply, Request};
 pub use report::{Check, Report, Verdict};
 pub use settings::{Fault, Settings};
-
-/// For `quorate chaos`. Not a public API.
-#[doc(hidden)]
-pub mod internals {
-    pub use crate::outside_writes::OutsideWrites;
-    pub use crate::own_writes::BALANCER;
-    use crate::{Record, Report, Settings};
-
-    /// Like [`crate::check`], but attributes to other clients only the revisions that `outside` allows.
-    pub fn check(history: &[Record], settings: &Settings, outside: &OutsideWrites) -> Report {
-        crate::run_checkers(history, settings, outside)
-    }
-}
 
 /// Runs every checker that applies to the history.
 pub fn check(history: &[Record], settings: &Settings) -> Report {
