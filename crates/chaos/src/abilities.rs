@@ -25,6 +25,10 @@ pub(crate) struct Abilities {
     pub(crate) files: bool,
     /// Whether members can be added and removed.
     pub(crate) members: bool,
+    /// Whether there is a balancer.
+    pub(crate) balancer: bool,
+    /// The number of web apps.
+    pub(crate) web_apps: usize,
 }
 
 impl Abilities {
@@ -35,5 +39,7 @@ impl Abilities {
             && (self.clocks || !needs.clocks)
             && (self.files || !needs.files)
             && (self.members || !needs.members)
+            && (self.balancer || !needs.balancer)
+            && self.web_apps >= needs.web_apps
     }
 }

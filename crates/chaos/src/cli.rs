@@ -16,7 +16,7 @@ use quorate_checkers::{Check, Fault as CheckedFault, Settings, Verdict};
 
 use crate::{
     abilities::{Abilities, Cutting},
-    cluster::{Cluster, Plan, Software, is_in_memory, set_credentials, this_program},
+    cluster::{Build, Cluster, Plan, Software, is_in_memory, set_credentials, this_program},
     fault::Injected,
     kind::{FaultOptions, Kind},
     minio::Minio,
@@ -26,6 +26,7 @@ use crate::{
     run::{self, Length, Schedule},
     sandbox,
     steadiness::Steadiness,
+    visitors::{self, Figures, SiteHistory},
     workload::{Load, Mix},
 };
 
@@ -75,7 +76,10 @@ pub struct Args {
     /// automatically
     #[arg(long, value_name = "DIR", num_args = 0..=1, require_equals = true, default_missing_value = "./quorate-data", conflicts_with_all = ["compose", "nodes", "shape", "binary", "keep_data"])]
     demo: Option<PathBuf>,
-    /// Run the nodes with another build of quorate
+    /// Test only the storage nodes, without the balancer and the web apps
+    #[arg(long)]
+    nodes_only: bool,
+    /// Run the nodes with another build of quorate; except in an upgrade, also the balancer and the web apps
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
     /// For busy: number of spinning threads per processor
@@ -150,7 +154,16 @@ fn check_again(dir: &Path) -> anyhow::Result<Conclusion> {
     let settings: Settings = serde_json::from_reader(BufReader::new(open(report::SETTINGS)?))
         .with_context(|| format!("cannot parse {}", report::SETTINGS))?;
     let history = history::read(BufReader::new(open(report::HISTORY)?))?;
-    let checked = quorate_checkers::check(&history, &settings);
+    let outside_writes = report::read_if_present(dir, report::OUTSIDE_WRITES)?.unwrap_or_default();
+    let mut checked = quorate_checkers::internals::check(&history, &settings, &outside_writes);
+
+    match report::read_if_present::<SiteHistory>(dir, report::VISITORS)? {
+        Some(site) => {
+            outln!("{}", Figures::new(&site, &[]));
+            checked.checks.splice(..0, visitors::check(&site));
+        }
+        None => outln!("The form was not tested: the run had no visitors."),
+    }
     outln!("{checked}");
     Ok(Conclusion::of(&checked.checks))
 }
@@ -171,6 +184,10 @@ async fn try_run(fault: Kind, args: &Args, shutdown: impl Future<Output = ()>) -
     let seed = args.seed.unwrap_or_else(rand::random);
     let dir = folder(args, started)?;
     let mut cluster = cluster(args, abilities, &dir).await?;
+    set_up_frontend(&mut cluster, fault, args, &dir)
+        .await
+        .context(UNTOUCHED)?;
+    let abilities = with_frontend(abilities, fault, &cluster)?;
     let name = fault.name();
     let nodes = cluster.nodes().len();
     outln!("{name} on {nodes} nodes, seed {seed}, in {}", dir.display());
@@ -209,6 +226,7 @@ async fn try_run(fault: Kind, args: &Args, shutdown: impl Future<Output = ()>) -
     if strangers && let Err(error) = cluster.delete_load(prefix).await {
         errln!("Could not delete the keys of this run, {prefix}…, from the cluster: {error:#}");
     }
+    let without_site = cluster.frontend().absent;
     cluster.end().await?;
     let history = run.recorder.into_history();
     let mut steadiness = Vec::from_iter(Steadiness::of("Quorate", &run.faults, &history));
@@ -223,10 +241,11 @@ async fn try_run(fault: Kind, args: &Args, shutdown: impl Future<Output = ()>) -
     outln!("checking {} operations …", history.len());
     let settings = Settings {
         older_release: args.fault == Some(Kind::Upgrade),
-        ..settings(&run.faults, strangers)
+        ..settings(&run.faults, strangers || run.site.is_some())
     };
-    let checked = quorate_checkers::check(&history, &settings);
-    let mut own_checks = run.checks;
+    let checked = quorate_checkers::internals::check(&history, &settings, &run.outside_writes);
+    let mut own_checks = run.site.as_ref().map(visitors::check).unwrap_or_default();
+    own_checks.extend(run.checks);
     own_checks.push(coverage(&run.faults, &history, run.interrupted));
     own_checks.extend(
         run.loss
@@ -243,9 +262,11 @@ async fn try_run(fault: Kind, args: &Args, shutdown: impl Future<Output = ()>) -
         reigns: run.reigns,
         steadiness,
         own_checks,
+        site: run.site,
+        without_site,
     };
     let summary = Summary::new(info, &history, checked);
-    report::write(&dir, &summary, &settings, &history)?;
+    report::write(&dir, &summary, &settings, &history, &run.outside_writes)?;
     tidy_up(args, &dir)?;
     summary.print();
     outln!("Report: {}", dir.join("report.html").display());
@@ -342,10 +363,51 @@ async fn cluster(args: &Args, abilities: Abilities, dir: &Path) -> anyhow::Resul
     Cluster::start(plan).await.context("the cluster did not start")
 }
 
+/// Includes the balancer and the web apps in the run, or records why it has none.
+async fn set_up_frontend(cluster: &mut Cluster, fault: Kind, args: &Args, dir: &Path) -> anyhow::Result<()> {
+    match fault {
+        _ if args.nodes_only => cluster.omit_frontend("--nodes-only is set"),
+        Kind::Busy => cluster.omit_frontend("busy measures only the nodes"),
+        Kind::LoseCluster => cluster.omit_frontend("lose-cluster is expected to lose the latest writes"),
+        Kind::Upgrade => cluster.include_frontend(Build::This, dir).await?,
+        _ => cluster.include_frontend(Build::First, dir).await?,
+    }
+    Ok(())
+}
+
+/// Adds the cluster's balancer and web apps to its abilities, and checks that they suffice for the fault.
+fn with_frontend(abilities: Abilities, fault: Kind, cluster: &Cluster) -> anyhow::Result<Abilities> {
+    let frontend = cluster.frontend();
+    let abilities = Abilities {
+        balancer: frontend.client_url.is_some(),
+        web_apps: cluster.web_app_names().len(),
+        ..abilities
+    };
+
+    let reason = frontend
+        .absent
+        .as_deref()
+        .unwrap_or("the cluster has only one web app");
+    ensure!(
+        abilities.cover(fault.needs()),
+        "{} is not possible: {reason}",
+        fault.name()
+    );
+    if fault == Kind::Soak && !abilities.cover(Kind::KillWebapp.needs()) {
+        outln!("skipping some faults: {reason}");
+    }
+    Ok(abilities)
+}
+
 /// The abilities that the cluster should have: those that the fault needs, or for a soak, all that are possible.
 /// Also returns why the others are not possible.
 fn abilities(fault: Kind, args: &Args) -> anyhow::Result<(Abilities, Vec<String>)> {
-    let needs = fault.needs();
+    // Whether there are a balancer and web apps is known only once the cluster runs.
+    let needs = Abilities {
+        balancer: false,
+        web_apps: 0,
+        ..fault.needs()
+    };
     if args.compose {
         let containers = Abilities {
             cutting: Cutting::Nodes,

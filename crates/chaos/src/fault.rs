@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::fmt;
 use std::time::{Duration, Instant};
 
+use anyhow::ensure;
 use kv_process::outln;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -38,6 +39,8 @@ pub(crate) struct View {
     pub(crate) nodes: Vec<String>,
     /// The leader.
     pub(crate) leader: String,
+    /// All web apps.
+    pub(crate) web_apps: Vec<String>,
 }
 
 /// A fault and its duration.
@@ -58,8 +61,11 @@ pub(crate) enum FaultKind {
     Kill(Victim),
     /// A node is stopped with SIGSTOP and continued with SIGCONT.
     Pause(Victim),
-    /// A member is added and removed again.
+    /// Two voters are added and removed again.
     AddNode,
+    /// Takes the place of `AddNode` and `RemoveNode` if the user's cluster is too small for voting guests.
+    #[serde(rename = "add-node", skip_deserializing)]
+    AddLearner,
     /// A member is removed, and an empty one is added.
     RemoveNode(Victim),
     /// Takes the place of `RemoveNode` in the user's cluster: a guest is added, becomes a voter, and is removed.
@@ -133,6 +139,22 @@ pub(crate) enum FaultKind {
         /// The names of the nodes, in order.
         order: Vec<String>,
     },
+    /// A web app is killed with SIGKILL and restarted.
+    #[serde(rename = "kill-webapp")]
+    KillWebApp { web_app: String },
+    /// A web app is stopped with SIGSTOP and continued with SIGCONT.
+    #[serde(rename = "pause-webapp")]
+    PauseWebApp { web_app: String },
+    /// A web app is added and removed again.
+    #[serde(rename = "add-webapp")]
+    AddWebApp,
+    /// A web app is stopped with SIGTERM, and started again later.
+    #[serde(rename = "remove-webapp")]
+    RemoveWebApp { web_app: String },
+    /// The balancer is killed with SIGKILL and restarted.
+    KillBalancer,
+    /// The balancer is stopped with SIGTERM, and started again at once.
+    RestartBalancer,
 }
 
 /// An injected fault.
@@ -174,11 +196,44 @@ pub(crate) struct FaultEffects {
 }
 
 impl Fault {
+    /// A few words for the chart in the report.
+    pub(crate) fn label(&self) -> String {
+        match &self.what {
+            FaultKind::Kill(victim) => format!("kill {}", victim.node),
+            FaultKind::Pause(victim) => format!("freeze {}", victim.node),
+            FaultKind::AddNode => "add nodes".to_owned(),
+            FaultKind::AddLearner => "add node".to_owned(),
+            FaultKind::RemoveNode(victim) => format!("replace {}", victim.node),
+            FaultKind::RemoveGuest(_) => "remove node".to_owned(),
+            FaultKind::Partition { .. } => "partition".to_owned(),
+            FaultKind::Disconnect(victim) => format!("disconnect {}", victim.node),
+            FaultKind::Loss { .. } => "packet loss".to_owned(),
+            FaultKind::Clock { victim, .. } => format!("clock {}", victim.node),
+            FaultKind::SlowDisk { victim, .. } => format!("slow disk {}", victim.node),
+            FaultKind::FullDisk(victim) => format!("full disk {}", victim.node),
+            FaultKind::Corrupt { victim, .. } => format!("corrupt {}", victim.node),
+            FaultKind::RestoreDisks(_) => "restore disks".to_owned(),
+            FaultKind::Busy { .. } => "busy machine".to_owned(),
+            FaultKind::PauseArchive { .. } => "freeze archive".to_owned(),
+            FaultKind::LoseCluster => "lose cluster".to_owned(),
+            FaultKind::RollingRestart => "rolling restart".to_owned(),
+            FaultKind::Upgrade { .. } => "upgrade".to_owned(),
+            FaultKind::KillWebApp { web_app } => format!("kill {web_app}"),
+            FaultKind::PauseWebApp { web_app } => format!("freeze {web_app}"),
+            FaultKind::AddWebApp => "add web app".to_owned(),
+            FaultKind::RemoveWebApp { web_app } => format!("remove {web_app}"),
+            FaultKind::KillBalancer => "kill balancer".to_owned(),
+            FaultKind::RestartBalancer => "restart balancer".to_owned(),
+        }
+    }
+
     /// Adapts this fault to a user's cluster of `nodes` nodes, none of which may be removed. A guest is removed instead, and
     /// is the leader in every second round.
     pub(crate) fn sparing_members(self, nodes: usize, round: usize) -> Fault {
         let what = match self.what {
-            FaultKind::RemoveNode(_) if nodes < NODES_FOR_VOTING_GUEST_MIN => FaultKind::AddNode,
+            FaultKind::AddNode | FaultKind::RemoveNode(_) if nodes < NODES_FOR_VOTING_GUEST_MIN => {
+                FaultKind::AddLearner
+            }
             FaultKind::RemoveNode(_) => FaultKind::RemoveGuest(Victim {
                 node: "guest".to_owned(),
                 leads: round % 2 == 1,
@@ -188,7 +243,7 @@ impl Fault {
         Fault { what, ..self }
     }
 
-    /// Injects the fault, undoes it, and waits until every node serves requests again. The fault `Busy` ends early
+    /// Injects the fault, undoes it, and waits until every server is ready again. The fault `Busy` ends early
     /// if the run is interrupted. An upgrade checks `features` at each stage.
     pub(crate) async fn run(
         &self,
@@ -208,18 +263,13 @@ impl Fault {
                 tokio::time::sleep(hold).await;
                 cluster.set_paused(&victim.node, false)?;
             }
-            FaultKind::AddNode if !cluster.is_own() => {
+            FaultKind::AddLearner => {
                 cluster.add_guest(false).await?;
                 tokio::time::sleep(hold).await;
                 cluster.remove_guest().await?;
             }
             FaultKind::RemoveGuest(victim) => remove_voting_guest(cluster, victim.leads, hold).await?,
-            FaultKind::AddNode => {
-                let added = cluster.add_node(Build::First).await?;
-                cluster.serves().await?;
-                tokio::time::sleep(hold).await;
-                cluster.remove_node(&added).await?;
-            }
+            FaultKind::AddNode => effects.note = Some(add_and_remove_voters(cluster, hold).await?),
             FaultKind::RemoveNode(victim) => {
                 cluster.remove_node(&victim.node).await?;
                 tokio::time::sleep(hold).await;
@@ -298,8 +348,15 @@ impl Fault {
                 }
             }
             FaultKind::Upgrade { order } => upgrade::run(cluster, order, hold, features).await?,
+            FaultKind::KillWebApp { web_app } => cluster.servers()?.kill_web_app(web_app, hold).await?,
+            FaultKind::PauseWebApp { web_app } => cluster.servers()?.pause_web_app(web_app, hold).await?,
+            FaultKind::AddWebApp => cluster.servers()?.add_web_app(hold).await?,
+            FaultKind::RemoveWebApp { web_app } => cluster.servers()?.remove_web_app(web_app, hold).await?,
+            FaultKind::KillBalancer => cluster.servers()?.kill_balancer(hold).await?,
+            FaultKind::RestartBalancer => cluster.servers()?.restart_balancer(hold).await?,
         }
         cluster.is_whole().await?;
+        cluster.frontend_serves().await?;
         Ok(effects)
     }
 }
@@ -317,6 +374,49 @@ async fn kill_and_restart(cluster: &mut Cluster, node: &str, hold: Duration) -> 
     let outage = killed.elapsed();
     tokio::time::sleep(hold.saturating_sub(outage)).await;
     Ok(outage)
+}
+
+/// Adds two voters and removes them, and checks the member list after both steps. Returns the numbers of voters as text.
+async fn add_and_remove_voters(cluster: &mut Cluster, hold: Duration) -> anyhow::Result<String> {
+    let before = cluster.voters().await?;
+    let added = [add_voter(cluster).await?, add_voter(cluster).await?];
+    let during = cluster.voters().await?;
+    ensure!(
+        before.iter().chain(&added).all(|name| during.contains(name)),
+        "after {added:?} were added to {before:?}, the voters are {during:?}"
+    );
+
+    tokio::time::sleep(hold).await;
+
+    if cluster.is_own() {
+        for name in &added {
+            cluster.remove_node(name).await?;
+        }
+    } else {
+        cluster.remove_guest().await?;
+    }
+    // There can be more voters than before, because autopilot may have promoted a learner of the user's cluster.
+    let after = cluster.voters().await?;
+    ensure!(
+        after.is_superset(&before) && !added.iter().any(|name| after.contains(name)),
+        "after {added:?} were removed from {during:?}, the voters are {after:?}"
+    );
+
+    Ok(format!(
+        "{} voters, then {}, then {}",
+        before.len(),
+        during.len(),
+        after.len()
+    ))
+}
+
+async fn add_voter(cluster: &mut Cluster) -> anyhow::Result<String> {
+    if !cluster.is_own() {
+        return cluster.add_guest(true).await;
+    }
+    let name = cluster.add_node(Build::First).await?;
+    cluster.is_whole().await?;
+    Ok(name)
 }
 
 async fn remove_voting_guest(cluster: &mut Cluster, leads: bool, hold: Duration) -> anyhow::Result<()> {
@@ -403,7 +503,8 @@ impl fmt::Display for Fault {
         match &self.what {
             FaultKind::Kill(victim) => write!(f, "{victim} killed"),
             FaultKind::Pause(victim) => write!(f, "{victim} frozen for {seconds}"),
-            FaultKind::AddNode => write!(f, "a node added and removed again"),
+            FaultKind::AddNode => write!(f, "two nodes added and removed again"),
+            FaultKind::AddLearner => write!(f, "a node added and removed again"),
             FaultKind::RemoveNode(victim) => write!(f, "{victim} replaced by an empty node"),
             FaultKind::RemoveGuest(victim) => {
                 let role = if victim.leads { "the leader" } else { "a voter" };
@@ -460,6 +561,12 @@ impl fmt::Display for Fault {
             FaultKind::LoseCluster => write!(f, "all nodes destroyed, and restored from the archive"),
             FaultKind::RollingRestart => write!(f, "all nodes restarted one after the other"),
             FaultKind::Upgrade { order } => write!(f, "{} upgraded in this order", order.join(", ")),
+            FaultKind::KillWebApp { web_app } => write!(f, "web app {web_app} killed"),
+            FaultKind::PauseWebApp { web_app } => write!(f, "web app {web_app} frozen for {seconds}"),
+            FaultKind::AddWebApp => write!(f, "a web app added and removed again"),
+            FaultKind::RemoveWebApp { web_app } => write!(f, "web app {web_app} removed and added again"),
+            FaultKind::KillBalancer => write!(f, "the balancer killed"),
+            FaultKind::RestartBalancer => write!(f, "the balancer restarted"),
         }
     }
 }

@@ -10,10 +10,12 @@ use crate::fault::{Fault, FaultKind, Victim, View};
 use crate::partition::Shape;
 use crate::restore::Restore;
 
-/// Time until a killed node is restarted.
+/// Time until a killed process is restarted.
 const DOWN_MS: std::ops::RangeInclusive<u64> = 500..=1_500;
 /// Duration of most other faults: longer than an election and than the request timeout of a client.
 const LASTS_MS: std::ops::RangeInclusive<u64> = 2_000..=6_000;
+/// Time for which a web app is frozen: longer than a visitor should have to wait, and sometimes longer than its announcement lasts.
+const FROZEN_WEB_APP_MS: std::ops::RangeInclusive<u64> = 4_000..=8_000;
 /// Duration of clock faults: long enough for leases of this workload to expire.
 const CLOCK_MS: std::ops::RangeInclusive<u64> = 6_000..=10_000;
 /// Offset of a changed clock.
@@ -32,7 +34,7 @@ pub(crate) enum Kind {
     KillLeader,
     /// Kill any node with SIGKILL, and restart it
     KillRandom,
-    /// Add a node to the cluster, and remove it again
+    /// Add two nodes as voters, and remove them again
     AddNode,
     /// Remove a node from the cluster, and add an empty one in its place; with --compose or --demo, add a voter and remove that one
     RemoveNode,
@@ -60,7 +62,19 @@ pub(crate) enum Kind {
     LoseCluster,
     /// Roll back all nodes except one follower to earlier copies of their disks; one of them may lose its disk instead
     RestoreDisks,
-    /// All of these at random, except upgrades, a busy machine, the loss of the cluster and restored disks
+    /// Kill a web app with SIGKILL, and restart it
+    KillWebapp,
+    /// Freeze a web app (SIGSTOP), and let it continue
+    PauseWebapp,
+    /// Add a web app, let it serve visitors, and remove it again
+    AddWebapp,
+    /// Stop a web app with SIGTERM, as scaling down does, and start it again
+    RemoveWebapp,
+    /// Kill the balancer with SIGKILL, and restart it
+    KillBalancer,
+    /// Restart the balancer with SIGTERM, and measure for how long the site is closed
+    RestartBalancer,
+    /// Inject random faults into nodes, web apps and the balancer: all kinds except upgrades, a busy machine, the loss of the cluster and restored disks
     Soak,
 }
 
@@ -78,7 +92,7 @@ pub(crate) struct FaultOptions {
 impl Kind {
     /// All kinds that a soak uses. Upgrades need another build, and a busy machine is judged by its elections,
     /// which other faults cause as well. A further kind would change what every seed does.
-    const EACH: [Kind; 12] = [
+    const EACH: [Kind; 18] = [
         Kind::KillLeader,
         Kind::KillRandom,
         Kind::AddNode,
@@ -91,6 +105,12 @@ impl Kind {
         Kind::FullDisk,
         Kind::Corrupt,
         Kind::RollingRestart,
+        Kind::KillWebapp,
+        Kind::PauseWebapp,
+        Kind::AddWebapp,
+        Kind::RemoveWebapp,
+        Kind::KillBalancer,
+        Kind::RestartBalancer,
     ];
 
     /// The abilities that a cluster needs for this kind.
@@ -115,6 +135,21 @@ impl Kind {
             },
             Kind::AddNode | Kind::RemoveNode => Abilities {
                 members: true,
+                ..none
+            },
+            // Another web app must be left to serve the visitors.
+            Kind::KillWebapp | Kind::PauseWebapp | Kind::RemoveWebapp => Abilities {
+                balancer: true,
+                web_apps: 2,
+                ..none
+            },
+            Kind::AddWebapp => Abilities {
+                balancer: true,
+                web_apps: 1,
+                ..none
+            },
+            Kind::KillBalancer | Kind::RestartBalancer => Abilities {
+                balancer: true,
                 ..none
             },
             Kind::KillLeader | Kind::KillRandom | Kind::Pause | Kind::RollingRestart | Kind::Soak => none,
@@ -176,6 +211,21 @@ impl Kind {
                 DOWN_MS,
             ),
             Kind::RollingRestart => (FaultKind::RollingRestart, DOWN_MS),
+            Kind::KillWebapp => {
+                let web_app = any_web_app(view, rng);
+                (FaultKind::KillWebApp { web_app }, LASTS_MS)
+            }
+            Kind::PauseWebapp => {
+                let web_app = any_web_app(view, rng);
+                (FaultKind::PauseWebApp { web_app }, FROZEN_WEB_APP_MS)
+            }
+            Kind::RemoveWebapp => {
+                let web_app = any_web_app(view, rng);
+                (FaultKind::RemoveWebApp { web_app }, LASTS_MS)
+            }
+            Kind::AddWebapp => (FaultKind::AddWebApp, LASTS_MS),
+            Kind::KillBalancer => (FaultKind::KillBalancer, DOWN_MS),
+            Kind::RestartBalancer => (FaultKind::RestartBalancer, LASTS_MS),
             Kind::Upgrade => {
                 let mut order = view.nodes.clone();
                 order.shuffle(rng);
@@ -206,6 +256,10 @@ fn any_node(view: &View, rng: &mut StdRng) -> Victim {
         leads: node == view.leader,
         node,
     }
+}
+
+fn any_web_app(view: &View, rng: &mut StdRng) -> String {
+    view.web_apps.choose(rng).cloned().unwrap_or_default()
 }
 
 fn clock(victim: Victim, rng: &mut StdRng) -> FaultKind {
@@ -253,6 +307,7 @@ mod tests {
         View {
             nodes: ["n1", "n2", "n3"].map(str::to_owned).to_vec(),
             leader: "n2".to_owned(),
+            web_apps: ["web1", "web2"].map(str::to_owned).to_vec(),
         }
     }
 
@@ -262,7 +317,16 @@ mod tests {
         clocks: true,
         files: true,
         members: true,
+        balancer: true,
+        web_apps: 2,
     };
+
+    #[test]
+    fn a_soak_spares_the_only_web_app() {
+        let possible = Kind::possible(Abilities { web_apps: 1, ..ALL });
+        let skipped = Vec::from_iter(Kind::EACH.into_iter().filter(|kind| !possible.contains(kind)));
+        assert_eq!(skipped, [Kind::KillWebapp, Kind::PauseWebapp, Kind::RemoveWebapp]);
+    }
 
     #[test]
     fn a_seed_repeats_the_choices() {

@@ -14,10 +14,12 @@ mod fault;
 mod final_state;
 mod finding;
 mod gaps;
+mod help;
 mod kind;
 mod loss;
 pub mod minio;
 mod observer;
+mod outside_writes;
 mod partition;
 pub mod proof;
 mod report;
@@ -26,10 +28,12 @@ mod run;
 mod sandbox;
 mod steadiness;
 mod upgrade;
+mod visitors;
 mod workload;
 
-/// For `quorate demo`. Not a public API.
+/// For the `quorate` binary. Not a public API.
 #[doc(hidden)]
 pub mod internals {
     pub use crate::cluster::guest_list::remove_left_guests;
+    pub use crate::help::with_fault_help;
 }

@@ -121,6 +121,7 @@ mod tests {
 
     fn silences(shape: Shape, nodes: usize, seed: u64) -> BTreeSet<(String, String)> {
         let view = View {
+            web_apps: Vec::new(),
             nodes: (1..=nodes).map(|i| format!("n{i}")).collect(),
             leader: "n1".to_owned(),
         };

@@ -79,7 +79,7 @@ pub async fn prove(
             seed: rand::random(),
         };
         let recorder = Recorder::below(PREFIX, pauses.clone());
-        let workload = Workload::start(load, &endpoints.subscribe(), &recorder);
+        let workload = Workload::start(load, &endpoints.subscribe(), None, &recorder);
         let before = proof.borrow().operations;
         for _ in 0..ROUND.as_millis() / COUNT_INTERVAL.as_millis() {
             tokio::time::sleep(COUNT_INTERVAL).await;

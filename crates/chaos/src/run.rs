@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use kv_process::{errln, outln};
 use quorate_checkers::Check;
+use quorate_checkers::internals::OutsideWrites;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -18,7 +19,9 @@ use crate::{
     kind::{FaultOptions, Kind},
     loss::{self, Loss},
     observer::{LeaderPeriod, Observer},
+    outside_writes,
     upgrade::Features,
+    visitors::{SiteHistory, Visitors},
     workload::{self, Load, Recorder, Workload},
 };
 
@@ -60,6 +63,10 @@ pub(crate) struct Schedule {
 pub(crate) struct Run {
     /// The history.
     pub(crate) recorder: Recorder,
+    /// What visitors observed, if the cluster has a balancer and web apps.
+    pub(crate) site: Option<SiteHistory>,
+    /// The revisions that the web apps created, if the cluster is a temporary one.
+    pub(crate) outside_writes: OutsideWrites,
     /// When the clients were stopped, in nanoseconds since the run began.
     pub(crate) load_ended_ns: u64,
     /// All injected faults.
@@ -72,6 +79,8 @@ pub(crate) struct Run {
     pub(crate) loss: Option<Loss>,
     /// Whether the user ended the run early.
     pub(crate) interrupted: bool,
+    /// Whether an [`Obstacle`] ended the run.
+    is_obstructed: bool,
 }
 
 /// Runs a schedule. If the cluster does not recover, that is a violation in the results and not an error.
@@ -90,14 +99,68 @@ pub(crate) async fn run(
         Kind::Upgrade => Features::start(cluster, &recorder).await?,
         _ => None,
     };
+    let form_url = cluster.frontend().form_url;
+    let visitors = form_url
+        .map(|url| Visitors::start(&url, load.ops_per_s, &recorder))
+        .transpose()?;
+
+    let mut outside = OutsideWrites::default();
+    let records_outside = visitors.is_some() && cluster.is_own();
+    let recording = outside_writes::record(cluster.endpoints(), recorder.prefix(), &mut outside);
+    let injecting = inject_under_load(
+        cluster,
+        schedule,
+        load,
+        recorder.clone(),
+        features.as_mut(),
+        visitors.as_ref(),
+        shutdown,
+    );
+    let outcome = tokio::select! {
+        outcome = injecting => outcome,
+        never = recording, if records_outside => match never {},
+    };
+
+    // Comes before any error is returned, because it removes the visitors' names.
+    let site = match visitors {
+        Some(visitors) => Some(visitors.finish(cluster).await?),
+        None => None,
+    };
+    let mut run = Run {
+        site,
+        outside_writes: outside,
+        ..outcome?
+    };
+
+    if !run.is_obstructed {
+        run.checks.extend(final_state::check(cluster, &before).await);
+        if let Some(features) = features {
+            run.checks.extend(features.finish(cluster).await?);
+        }
+    }
+    Ok(run)
+}
+
+/// Starts the store's clients, injects and undoes the faults, and stops the clients.
+async fn inject_under_load(
+    cluster: &mut Cluster,
+    schedule: &Schedule,
+    load: Load,
+    recorder: Recorder,
+    features: Option<&mut Features>,
+    visitors: Option<&Visitors>,
+    shutdown: impl Future<Output = ()>,
+) -> anyhow::Result<Run> {
+    let balancer = cluster.frontend().client_url;
     let observer = Observer::start(cluster.endpoints(), &recorder);
-    let workload = Workload::start(load, &cluster.endpoints(), &recorder);
+    let workload = Workload::start(load, &cluster.endpoints(), balancer.as_deref(), &recorder);
     // Polling the status makes the nodes measure their requests, which would distort the figures of a busy machine.
     let diagnoses = (schedule.kind != Kind::Busy).then(|| Diagnoses::start(cluster.endpoints(), &recorder));
     let mut no_findings = NoFindingsCheck {
         diagnoses: diagnoses.as_ref().filter(|_| schedule.checks_diagnosis),
         verdict: Ok(()),
     };
+
     let mut faults = Vec::new();
     let interrupted = Cell::new(false);
     let asked_to_end = async {
@@ -107,9 +170,10 @@ pub(crate) async fn run(
         std::future::pending::<()>().await;
     };
     let came_back = tokio::select! {
-        outcome = faults_in_turn(cluster, schedule, &recorder, &interrupted, features.as_mut(), &mut faults, &mut no_findings) => outcome,
+        outcome = faults_in_turn(cluster, schedule, &recorder, &interrupted, features, &mut faults, &mut no_findings) => outcome,
         () = asked_to_end => Ok(()),
     };
+
     let is_obstructed = came_back.as_ref().is_err_and(anyhow::Error::is::<Obstacle>);
     let mut checks = vec![finding(
         "every node recovered after every fault",
@@ -124,6 +188,7 @@ pub(crate) async fn run(
     if schedule.checks_diagnosis && !is_obstructed {
         checks.push(diagnosis::check(&faults, cluster.nodes().len(), ended));
     }
+
     let (load_ended_ns, loss) = if is_obstructed {
         (give_up(cluster, workload, &recorder).await?, None)
     } else if schedule.kind == Kind::LoseCluster {
@@ -137,23 +202,24 @@ pub(crate) async fn run(
         ));
         (loss.map_or(recorder.now_ns(), |loss| loss.at_ns), loss)
     } else {
-        (heal(cluster, workload, &recorder, &mut checks).await?, None)
+        (
+            heal(cluster, workload, visitors, &recorder, &mut checks).await?,
+            None,
+        )
     };
     let reigns = observer.stop().await?;
-    if !is_obstructed {
-        checks.extend(final_state::check(cluster, &before).await);
-        if let Some(features) = features {
-            checks.extend(features.finish(cluster).await?);
-        }
-    }
+
     Ok(Run {
         recorder,
+        site: None,
+        outside_writes: OutsideWrites::default(),
         load_ended_ns,
         faults,
         reigns,
         checks,
         loss,
         interrupted: interrupted.get(),
+        is_obstructed,
     })
 }
 
@@ -172,6 +238,7 @@ async fn give_up(cluster: &mut Cluster, workload: Workload, recorder: &Recorder)
 async fn heal(
     cluster: &mut Cluster,
     mut workload: Workload,
+    visitors: Option<&Visitors>,
     recorder: &Recorder,
     checks: &mut Vec<Check>,
 ) -> anyhow::Result<u64> {
@@ -181,6 +248,20 @@ async fn heal(
         cluster.serves().await
     };
     let healed = healed.await;
+    if let Some(visitors) = visitors.filter(|_| healed.is_ok()) {
+        let routed = cluster.frontend_serves().await;
+        if routed.is_ok() {
+            visitors.wind_down();
+        }
+        let web_apps = cluster.web_app_names().len();
+        checks.push(finding(
+            "the balancer uses every web app at the end",
+            web_apps,
+            "web apps",
+            routed,
+        ));
+    }
+
     let load_ended_ns = recorder.now_ns();
     workload.stop_asking().await?;
     checks.push(finding(
@@ -232,6 +313,7 @@ async fn faults_in_turn(
         }
         let view = View {
             nodes: cluster.names(),
+            web_apps: cluster.web_app_names(),
             leader: cluster.leader().await?,
         };
         let mut fault = schedule

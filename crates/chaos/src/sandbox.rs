@@ -30,6 +30,7 @@ pub(crate) fn abilities() -> (Abilities, Vec<String>) {
         clocks: found[2].is_ok(),
         files: true,
         members: true,
+        ..Abilities::default()
     };
     let refusals = found
         .into_iter()

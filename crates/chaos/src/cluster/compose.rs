@@ -3,6 +3,7 @@
 //! The nodes find each other by name, so adding a node only means scaling the service up. Clients use the
 //! addresses of the containers, which can change when a container is restarted or reconnected.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
@@ -18,7 +19,13 @@ use crate::finding::Obstacle;
 /// Timeout for a connection to a container. The kernel accepts it, however busy the node is.
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 
+/// The Compose service of the balancer.
+pub(super) const BALANCER_SERVICE: &str = "loadbalancer";
+/// The Compose service of the web apps.
+pub(super) const WEB_SERVICE: &str = "webapp";
+
 /// A Compose project.
+#[derive(Clone)]
 pub(crate) struct Project {
     compose: Vec<String>,
 }
@@ -40,10 +47,16 @@ impl Project {
         run(&[line.as_slice(), arguments].concat())
     }
 
-    /// The containers of the service, running or not, without those of `docker compose run`.
-    fn containers(&self) -> anyhow::Result<Vec<Container>> {
+    /// The services that the project defines, whether or not they have containers.
+    pub(super) fn services(&self) -> anyhow::Result<BTreeSet<String>> {
+        let listed = self.compose(&["config", "--services"])?;
+        Ok(listed.lines().map(str::to_owned).collect())
+    }
+
+    /// The containers of a service, running or not, without those of `docker compose run`.
+    fn containers(&self, service: &str) -> anyhow::Result<Vec<Container>> {
         let mut containers = Vec::new();
-        for id in self.compose(&["ps", "--all", "-q", SERVICE])?.lines() {
+        for id in self.compose(&["ps", "--all", "-q", service])?.lines() {
             let container = Container::new(id);
             if container.inspect(r#"{{index .Config.Labels "com.docker.compose.oneoff"}}"#)? != "True" {
                 containers.push(container);
@@ -52,10 +65,10 @@ impl Project {
         Ok(containers)
     }
 
-    /// The containers of all nodes. It is an error if there are none, or if one does not run.
-    pub(crate) fn all_running(&self) -> anyhow::Result<Vec<Container>> {
-        let containers = self.containers()?;
-        let none = format!("no {SERVICE} is running: start the cluster here with `docker compose up -d`");
+    /// The containers of a service. It is an error if there are none, or if one does not run.
+    pub(crate) fn all_running(&self, service: &str) -> anyhow::Result<Vec<Container>> {
+        let containers = self.containers(service)?;
+        let none = format!("no {service} is running: start the cluster here with `docker compose up -d`");
         ensure!(!containers.is_empty(), Obstacle(none));
         containers.iter().try_for_each(Container::check_running)?;
         Ok(containers)
@@ -63,21 +76,28 @@ impl Project {
 
     /// Starts a node in a new container.
     pub(crate) fn add(&self) -> anyhow::Result<Node> {
+        node(self.scale_up(SERVICE)?)
+    }
+
+    /// Starts one more container of a service.
+    pub(super) fn scale_up(&self, service: &str) -> anyhow::Result<Container> {
         // Compose would start a stopped container again, or the new one would continue with its data.
-        let before = self.all_running()?;
-        let scale = format!("{SERVICE}={}", before.len() + 1);
+        let before = self.all_running(service)?;
+        let scale = format!("{service}={}", before.len() + 1);
         self.compose(&[
             "up",
             "-d",
             "--no-build",
+            // Compose would reset other services to their configured number of replicas.
+            "--no-deps",
             "--no-recreate",
             "--scale",
             &scale,
-            SERVICE,
+            service,
         ])?;
         let is_new = |container: &Container| before.iter().all(|known| known.id != container.id);
-        let new = self.containers()?.into_iter().find(is_new);
-        node(new.context(Obstacle("Compose did not start another node".to_owned()))?)
+        let new = self.containers(service)?.into_iter().find(is_new);
+        new.context(Obstacle(format!("Compose did not start another {service}")))
     }
 }
 
@@ -85,7 +105,7 @@ impl Project {
 pub(crate) fn node(container: Container) -> anyhow::Result<Node> {
     let client_url = container.client_url()?;
     Ok(Node {
-        name: container.member_name()?,
+        name: container.instance_name()?,
         client: status_client(&client_url)?,
         client_url,
         body: Body::Container(container),

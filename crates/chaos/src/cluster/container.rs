@@ -1,5 +1,6 @@
-//! Controls the Docker container of one node in a Compose project.
+//! Controls one Docker container of a Compose project.
 
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -14,7 +15,7 @@ const CLIENT_PORT: u16 = 2379;
 /// Pause between two checks whether a container has stopped.
 const EXIT_POLL: Duration = Duration::from_millis(100);
 
-/// The container of a node.
+/// The container of a node, balancer or web app.
 pub(crate) struct Container {
     pub(super) id: String,
     /// The networks that the container was disconnected from.
@@ -33,8 +34,8 @@ impl Container {
         run(&["docker", "inspect", "--format", format, &self.id])
     }
 
-    /// In images of earlier releases, which lack `instance-name`, a member has the host name of its container.
-    pub(super) fn member_name(&self) -> anyhow::Result<String> {
+    /// In images of earlier releases, which lack `instance-name`, a server has the host name of its container.
+    pub(super) fn instance_name(&self) -> anyhow::Result<String> {
         run(&["docker", "exec", &self.id, "instance-name"]).or_else(|_| self.inspect("{{.Config.Hostname}}"))
     }
 
@@ -74,10 +75,24 @@ impl Container {
 
     /// The client URL, `http://…`.
     pub(crate) fn client_url(&self) -> anyhow::Result<String> {
+        Ok(format!("http://{}:{CLIENT_PORT}", self.ip_address()?))
+    }
+
+    /// The URL of a port. A fixed port on the host is preferred, because visitors use it, and it stays the same after a restart.
+    pub(super) fn url(&self, port: u16) -> anyhow::Result<String> {
+        let bindings = serde_json::from_str(&self.inspect("{{json .HostConfig.PortBindings}}")?)?;
+        Ok(match published_address(&bindings, port) {
+            Some(address) => format!("http://{address}"),
+            None => format!("http://{}:{port}", self.ip_address()?),
+        })
+    }
+
+    /// The address in the container's first network.
+    pub(super) fn ip_address(&self) -> anyhow::Result<String> {
         let addresses = self.inspect("{{range .NetworkSettings.Networks}}{{.IPAddress}} {{end}}")?;
         let address = addresses.split_whitespace().next();
         let address = address.with_context(|| format!("container {} has no address", self.id))?;
-        Ok(format!("http://{address}:{CLIENT_PORT}"))
+        Ok(address.to_owned())
     }
 
     /// Sends SIGKILL and waits until the container has stopped.
@@ -130,5 +145,43 @@ impl Container {
             ])?;
         }
         Ok(!left.is_empty())
+    }
+}
+
+/// Where the host publishes a port, unless Docker chooses that anew at each start.
+fn published_address(bindings: &serde_json::Value, port: u16) -> Option<SocketAddr> {
+    let binding = &bindings[format!("{port}/tcp")][0];
+    let host_port = binding["HostPort"]
+        .as_str()?
+        .parse()
+        .ok()
+        .filter(|port| *port != 0)?;
+    let ip = binding["HostIp"].as_str()?.parse::<IpAddr>().ok();
+    let ip = ip.filter(|ip| !ip.is_unspecified());
+    Some(SocketAddr::new(
+        ip.unwrap_or(Ipv4Addr::LOCALHOST.into()),
+        host_port,
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_fixed_ports_of_the_host_are_used() {
+        for (ip, port, expected) in [
+            ("", "81", Some("127.0.0.1:81")),
+            ("0.0.0.0", "81", Some("127.0.0.1:81")),
+            ("::1", "81", Some("[::1]:81")),
+            ("127.0.0.1", "0", None),
+            ("127.0.0.1", "", None),
+            ("127.0.0.1", "81-89", None),
+        ] {
+            let bindings = serde_json::json!({ "8080/tcp": [{ "HostIp": ip, "HostPort": port }] });
+            let found = published_address(&bindings, 8080).map(|address| address.to_string());
+            assert_eq!(found.as_deref(), expected, "{bindings}");
+            assert_eq!(published_address(&bindings, 2379), None);
+        }
     }
 }

@@ -18,13 +18,16 @@ use super::own::this_program;
 /// Pause between two checks whether the demo still runs.
 const END_POLL: Duration = Duration::from_millis(200);
 
+/// The number of nodes that a fault adds at most.
+const GUESTS_MAX: u16 = 2;
+
 /// A running demo.
 pub(crate) struct Demo {
     /// The demo's data directory.
     pub(crate) dir: PathBuf,
     /// The directory of the run, for the data and logs of guests.
     out: PathBuf,
-    /// The first of the two ports of a guest.
+    /// The first of the ports for guests, each of which has two.
     port: u16,
     process: sysinfo::Pid,
     shared_flags: Vec<String>,
@@ -64,7 +67,7 @@ pub(crate) fn find(dir: &Path, out: &Path) -> anyhow::Result<(Demo, Vec<Node>)> 
             .flatten()
             .with_context(|| no_demo(&dir))?,
         shared_flags: found[0].shared_flags.clone(),
-        port: kv_process::ports::reserve(2)?,
+        port: kv_process::ports::reserve(2 * GUESTS_MAX)?,
         out: out.to_owned(),
         dir,
     };
@@ -73,9 +76,7 @@ pub(crate) fn find(dir: &Path, out: &Path) -> anyhow::Result<(Demo, Vec<Node>)> 
             client: status_client(&found.client_url)?,
             client_url: found.client_url,
             name: found.name,
-            body: Body::Demo(Child {
-                data_dir: found.data_dir,
-            }),
+            body: Body::Demo(Child::Node(found.data_dir)),
             state: State::Up,
         })
     };
@@ -103,11 +104,20 @@ impl Demo {
         }
     }
 
-    /// Starts a node that joins the members with these peer URLs.
-    pub(crate) fn add(&self, peers: &[String]) -> anyhow::Result<Node> {
+    /// The balancer or the web app with this name.
+    pub(super) fn server(&self, name: &'static str) -> Child {
+        Child::Server {
+            demo: self.process,
+            name,
+        }
+    }
+
+    /// Starts a node that joins the members with these peer URLs. `guests` is the number of guests that are running.
+    pub(crate) fn add(&self, peers: &[String], guests: u16) -> anyhow::Result<Node> {
+        assert!(guests < GUESTS_MAX, "no ports are reserved for another guest");
+        let port = self.port + 2 * guests;
         let name = guest_list::add(&self.dir)?;
-        let [client_url, peer_url] =
-            [self.port, self.port + 1].map(|port| format!("http://127.0.0.1:{port}"));
+        let [client_url, peer_url] = [port, port + 1].map(|port| format!("http://127.0.0.1:{port}"));
         let data_dir = self.out.join("data").join(&name);
         let mut arguments = vec![
             "node".to_owned(),

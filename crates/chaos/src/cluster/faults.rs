@@ -8,7 +8,8 @@ use kv_process::child::Signal;
 use rand::rngs::StdRng;
 
 use super::{
-    Body, Build, Cluster, Home, PAUSE, Part, SERVES_WITHIN, STOP_WITHIN, State, damage, own, status_client,
+    Body, Build, Cluster, Home, PAUSE, Part, SERVES_WITHIN, STOP_WITHIN, Servers, State, damage, own,
+    status_client,
 };
 
 impl Cluster {
@@ -119,7 +120,7 @@ impl Cluster {
                 State::Down => self.start_node(&name)?,
             }
         }
-        Ok(())
+        self.servers.as_mut().map_or(Ok(()), Servers::resume)
     }
 
     /// From now on drops these packets, each from the first node to the second, and `loss_percent` of all others.

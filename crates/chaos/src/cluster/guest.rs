@@ -38,12 +38,12 @@ impl Cluster {
         let peers: Vec<String> = members.into_iter().flat_map(|member| member.peer_ur_ls).collect();
         let node = match &self.home {
             Home::Compose(project) => project.add(),
-            Home::Demo(demo) => demo.add(&peers),
+            Home::Demo(demo) => demo.add(&peers, self.guests.len() as u16),
             Home::Own(_) => bail!("a cluster of our own has no guests"),
         };
         let node = node.context(Obstacle("cannot start another node".to_owned()))?;
         let name = node.name.clone();
-        self.guest = Some(Guest {
+        self.guests.push(Guest {
             name: name.clone(),
             earlier: earlier.clone(),
         });
@@ -87,17 +87,26 @@ impl Cluster {
         ))
     }
 
-    /// Removes the guest, if there is one.
+    /// Removes the guests and the web app that the run has added, if there are any.
     pub(crate) async fn remove_guest(&mut self) -> anyhow::Result<()> {
-        let Some(Guest { name, earlier }) = self.guest.clone() else {
-            return Ok(());
-        };
+        // A guest that cannot be removed must not keep the other one in the user's cluster.
+        let mut outcome = Ok(());
+        for guest in self.guests.clone().into_iter().rev() {
+            outcome = outcome.and(self.remove_one_guest(guest).await);
+        }
+        if let Some(servers) = &mut self.servers {
+            outcome = outcome.and(servers.remove_added().await);
+        }
+        outcome
+    }
+
+    async fn remove_one_guest(&mut self, Guest { name, earlier }: Guest) -> anyhow::Result<()> {
         if let Body::Container(container) = &self.node(&name)?.body {
             // After a restart, the guest would join as yet another member.
             container.disable_restarts()?;
         }
         remove_member(&self.client()?, &name, &earlier).await?;
-        self.guest = None;
+        self.guests.retain(|guest| guest.name != name);
         self.discard(&name).await?;
         if let Home::Demo(demo) = &self.home {
             guest_list::forget(&demo.dir, &name)?;

@@ -1,9 +1,11 @@
 //! Membership changes.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, bail, ensure};
 use kv_proto::etcdserverpb::{Member, MemberAddRequest};
 
-use super::change::{change_members, remove_member};
+use super::change::{change_members, remove_member, retry};
 use super::{Body, Build, Cluster, Home, STOP_WITHIN};
 
 impl Cluster {
@@ -120,6 +122,15 @@ impl Cluster {
         })
         .await
         .context("not every node became a voter")
+    }
+
+    /// The names of the voters, with retries, because a membership change can cause an election.
+    pub(crate) async fn voters(&self) -> anyhow::Result<BTreeSet<String>> {
+        let members = retry(|| self.members()).await?.into_iter();
+        Ok(members
+            .filter(|member| !member.is_learner)
+            .map(|member| member.name)
+            .collect())
     }
 
     /// The members according to a linearizable read.

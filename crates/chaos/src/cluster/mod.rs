@@ -16,6 +16,7 @@ mod demo_child;
 mod disk;
 mod disk_copy;
 mod faults;
+mod frontend;
 mod guest;
 pub(crate) mod guest_list;
 mod layout;
@@ -25,6 +26,7 @@ mod neighbours;
 mod network;
 mod node;
 mod own;
+mod with_frontend;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -40,6 +42,8 @@ pub(crate) use clock::library as clock_library;
 pub(crate) use command::run_line;
 use compose::Project;
 pub(crate) use damage::Part;
+pub(crate) use frontend::Frontend;
+use frontend::Servers;
 use node::Body;
 pub(crate) use node::{Node, State, config, set_credentials, status_client};
 use own::Site;
@@ -58,7 +62,10 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub(crate) struct Cluster {
     nodes: Vec<Node>,
     home: Home,
-    guest: Option<Guest>,
+    guests: Vec<Guest>,
+    /// The balancer and the web apps, if the run includes them.
+    servers: Option<Servers>,
+    frontend: Frontend,
     endpoints: watch::Sender<Vec<Endpoint>>,
 }
 
@@ -100,7 +107,10 @@ impl Cluster {
     /// Uses the cluster that Docker Compose runs in the current directory.
     pub(crate) async fn compose() -> anyhow::Result<Cluster> {
         let project = Project::here()?;
-        let nodes = project.all_running()?.into_iter().map(compose::node);
+        let nodes = project
+            .all_running(container::SERVICE)?
+            .into_iter()
+            .map(compose::node);
         let nodes = nodes.collect::<anyhow::Result<Vec<_>>>()?;
         compose::check_reachable(&nodes).await?;
         Cluster::of(nodes, Home::Compose(project)).await
@@ -124,7 +134,9 @@ impl Cluster {
         let mut cluster = Cluster {
             nodes,
             home,
-            guest: None,
+            guests: Vec::new(),
+            servers: None,
+            frontend: Frontend::none("the cluster has no balancer"),
             endpoints: watch::Sender::new(Vec::new()),
         };
         cluster.publish();
@@ -145,8 +157,11 @@ impl Cluster {
         matches!(self.home, Home::Demo(_))
     }
 
-    /// Kills the nodes of a cluster of our own.
+    /// Kills the processes that the run has started.
     pub(crate) async fn end(mut self) -> anyhow::Result<()> {
+        if let Some(servers) = &mut self.servers {
+            servers.end().await?;
+        }
         for node in &mut self.nodes {
             if let Body::Process(own) = &mut node.body {
                 own.process.kill().await?;

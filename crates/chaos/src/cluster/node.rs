@@ -21,7 +21,7 @@ const SLOW_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a hash, for which a node reads its whole store.
 const HASH_WITHIN: Duration = Duration::from_secs(120);
 
-/// The intended state of a node.
+/// The intended state of a node, balancer or web app.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum State {
     /// Running.
@@ -82,10 +82,15 @@ pub(crate) fn set_credentials(user: Option<Credentials>) {
     }
 }
 
+/// The user of the run, if it has one.
+pub(super) fn credentials() -> Option<Credentials> {
+    CREDENTIALS.get().cloned()
+}
+
 /// The configuration of a client for these endpoints.
 pub(crate) fn config<'a>(endpoints: impl IntoIterator<Item = &'a String>) -> Config {
     Config {
-        credentials: CREDENTIALS.get().cloned(),
+        credentials: credentials(),
         ..Config::new(endpoints)
     }
 }

@@ -1,28 +1,37 @@
 //! Writes the results of a run: the history, the faults, the verdict, and an HTML report.
 
+mod chart;
+mod escape;
 mod html;
 mod timeline;
 
 use std::fs::File;
-use std::io::{BufWriter, Write};
+use std::io::{BufWriter, ErrorKind, Write};
 use std::path::Path;
 
 use anyhow::Context;
 use kv_process::{outln, words};
 use quorate_checkers::history::{self, Record};
+use quorate_checkers::internals::{BALANCER, OutsideWrites};
 use quorate_checkers::{Check, Report, Settings, Verdict};
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use crate::fault::Injected;
 use crate::gaps::{self, Gap};
 use crate::observer::LeaderPeriod;
 use crate::steadiness::Steadiness;
+use crate::visitors::{Figures, Impact, SiteHistory};
 use crate::workload::Counts;
 
 /// The file with the history.
 pub(crate) const HISTORY: &str = "history.jsonl";
 /// The file with the settings of the checkers.
 pub(crate) const SETTINGS: &str = "settings.json";
+/// The file with what visitors observed, if the run had any.
+pub(crate) const VISITORS: &str = "visitors.json";
+/// The file with the revisions that the web apps created. Releases up to 0.1.4 do not write it.
+pub(crate) const OUTSIDE_WRITES: &str = "outside-writes.json";
 
 /// The results of a run.
 #[derive(Debug, Serialize)]
@@ -51,6 +60,18 @@ pub(crate) struct Summary {
     /// The results on a busy machine, including those of etcd for comparison.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) steadiness: Vec<Steadiness>,
+    /// What visitors experienced, if the run had any.
+    visitors: Option<Figures>,
+    /// Why the run had no visitors.
+    #[serde(skip)]
+    without_site: Option<String>,
+    #[serde(skip)]
+    site: Option<SiteHistory>,
+    /// The number of operations that were answered through the balancer.
+    #[serde(skip)]
+    through_balancer: usize,
+    #[serde(skip)]
+    load_ended_ns: u64,
     #[serde(skip)]
     gaps: Vec<Option<Gap>>,
     #[serde(skip)]
@@ -104,6 +125,9 @@ pub(crate) struct RunInfo {
     pub(crate) reigns: Vec<LeaderPeriod>,
     pub(crate) steadiness: Vec<Steadiness>,
     pub(crate) own_checks: Vec<Check>,
+    pub(crate) site: Option<SiteHistory>,
+    /// Why there is no `site`.
+    pub(crate) without_site: Option<String>,
 }
 
 impl Summary {
@@ -119,6 +143,8 @@ impl Summary {
         let gaps = gaps::around(&begun, &acknowledged, info.load_ended_ns);
         let gaps_ms: Vec<Option<f64>> = gaps.iter().map(|gap| gap.map(Gap::ms)).collect();
         let known: Vec<f64> = gaps_ms.iter().flatten().copied().collect();
+        let through_balancer = history.iter().filter(|record| record.endpoint == BALANCER);
+
         Summary {
             title: info.title,
             started: info.started,
@@ -131,6 +157,11 @@ impl Summary {
             gaps_ms,
             reigns: info.reigns,
             steadiness: info.steadiness,
+            visitors: info.site.as_ref().map(|site| Figures::new(site, &begun)),
+            without_site: info.without_site,
+            site: info.site,
+            through_balancer: through_balancer.filter_map(Record::answer).count(),
+            load_ended_ns: info.load_ended_ns,
             gaps,
             faults: info.faults,
         }
@@ -150,19 +181,49 @@ impl Summary {
         }
     }
 
+    /// What visitors experienced, or why there were none.
+    fn headline(&self) -> String {
+        match (&self.visitors, &self.without_site) {
+            (Some(figures), _) => figures.to_string(),
+            (None, Some(reason)) => format!("The form was not tested: {reason}."),
+            (None, None) => "The form was not tested.".to_owned(),
+        }
+    }
+
+    /// What visitors noticed of each fault. Empty if there were none.
+    fn impacts(&self) -> &[Impact] {
+        self.visitors.as_ref().map_or(&[], |figures| &figures.faults)
+    }
+
+    fn describe_operations(&self) -> String {
+        let Counts { ok, failed, unknown } = self.operations;
+        let total = self.operations.total();
+        let counts =
+            format!("{total} operations: {ok} answered, {failed} failed, {unknown} with an unknown outcome");
+        match self.through_balancer {
+            0 => counts,
+            answered => format!("{counts}; {answered} answered through the balancer"),
+        }
+    }
+
     /// Prints the results.
     pub(crate) fn print(&self) {
-        let Counts { ok, failed, unknown } = self.operations;
+        outln!("\n{}", self.headline());
+        for (fault, impact) in self.faults.iter().zip(self.impacts()) {
+            outln!(
+                "{:>7.1} s  {}: {impact}",
+                fault.start_ns as f64 / 1e9,
+                fault.fault.label()
+            );
+        }
+
         outln!(
             "\n{}: {} in {:.0} s",
             self.title,
             words::count(self.faults.len(), "fault"),
             self.seconds
         );
-        outln!(
-            "  {} operations: {ok} answered, {failed} failed, {unknown} with an unknown outcome",
-            self.operations.total()
-        );
+        outln!("  {}", self.describe_operations());
         if let Some((p50, max)) = self.gap_p50_and_max_ms {
             outln!(
                 "  longest time without an acknowledged write around a fault: p50 {p50:.0} ms, max {max:.0} ms"
@@ -201,12 +262,23 @@ fn words(verdict: &Verdict) -> (&'static str, &str) {
     }
 }
 
+/// Reads a JSON file that not every run has.
+pub(crate) fn read_if_present<T: DeserializeOwned>(dir: &Path, name: &str) -> anyhow::Result<Option<T>> {
+    let path = dir.join(name);
+    match std::fs::read(&path) {
+        Ok(json) => serde_json::from_slice(&json).with_context(|| format!("cannot parse {name}")),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error).with_context(|| format!("cannot open {}", path.display())),
+    }
+}
+
 /// Writes all result files of a run.
 pub(crate) fn write(
     dir: &Path,
     summary: &Summary,
     settings: &Settings,
     history: &[Record],
+    outside_writes: &OutsideWrites,
 ) -> anyhow::Result<()> {
     let create = |name: &str| {
         let path = dir.join(name);
@@ -221,6 +293,15 @@ pub(crate) fn write(
         history::write(&mut file, record)?;
     }
     file.flush()?;
+
+    // Written as `null` without visitors, to replace the file of an earlier run in the same directory.
+    let mut file = create(VISITORS)?;
+    serde_json::to_writer(&mut file, &summary.site)?;
+    file.flush()?;
+    let mut file = create(OUTSIDE_WRITES)?;
+    serde_json::to_writer(&mut file, outside_writes)?;
+    file.flush()?;
+
     let mut file = create("faults.jsonl")?;
     for fault in &summary.faults {
         serde_json::to_writer(&mut file, fault)?;

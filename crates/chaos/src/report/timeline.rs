@@ -24,7 +24,7 @@ pub(super) struct Slice {
 
 /// A run in slices.
 pub(super) struct Timeline {
-    /// The length of the run.
+    /// When the load ended.
     pub(super) end_ns: u64,
     /// The length of a slice.
     pub(super) slice_ns: u64,
@@ -33,25 +33,26 @@ pub(super) struct Timeline {
 }
 
 impl Timeline {
-    /// Divides a history into slices. Watches and lock requests are omitted, because they wait intentionally.
-    pub(super) fn new(history: &[Record]) -> Timeline {
+    /// Divides a history into slices, up to the end of the load. Watches and lock requests are omitted, because they wait intentionally.
+    pub(super) fn new(history: &[Record], load_ended_ns: u64) -> Timeline {
         let waits = |record: &&Record| {
             !matches!(
                 record.request,
                 Request::Watch { .. } | Request::LockAcquire { .. }
             )
         };
-        let end_ns = history
-            .iter()
-            .map(|record| record.end_ns)
-            .max()
-            .unwrap_or(0)
-            .max(1);
-        let slice_ns = end_ns.div_ceil(SLICES_MAX).max(SLICE_NS_MIN);
-        let count = usize::try_from(end_ns / slice_ns + 1).unwrap_or(usize::MAX);
+        let end_ns = load_ended_ns.max(1);
+        // A last slice that is shorter than the others would look like a drop in the load.
+        let count = (end_ns / SLICE_NS_MIN).clamp(1, SLICES_MAX);
+        let slice_ns = end_ns.div_ceil(count);
+        let count = usize::try_from(count).unwrap_or(usize::MAX);
         let mut slices = vec![Slice::default(); count];
         let mut latencies = vec![Vec::new(); count];
-        for record in history.iter().filter(waits) {
+        for record in history
+            .iter()
+            .filter(waits)
+            .filter(|record| record.end_ns < end_ns)
+        {
             let index = usize::try_from(record.end_ns / slice_ns).unwrap_or(usize::MAX);
             let slice = &mut slices[index];
             match record.outcome {

@@ -2,7 +2,7 @@
 //!
 //! Each client is a task that sends one request at a time, at a steady pace. Most clients switch to another node
 //! when theirs fails, as real programs do. Some use only one node, so that isolated and stopped nodes receive
-//! requests too.
+//! requests too. Others connect through the balancer, if there is one.
 
 mod clients;
 mod execute;
@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use kv_client::Client;
 use quorate_checkers::history::{ANY, Keys, Outcome, Request};
+use quorate_checkers::internals::BALANCER;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
@@ -90,14 +91,15 @@ impl ClientGroup {
 }
 
 impl Workload {
-    /// Starts all clients.
+    /// Starts all clients. `balancer` is the balancer's URL for clients of the store.
     pub(crate) fn start(
         load: Load,
         endpoints: &watch::Receiver<Vec<Endpoint>>,
+        balancer: Option<&str>,
         recorder: &Recorder,
     ) -> Workload {
         let mut clients = ClientGroup::new();
-        let session = |index| Session::new(recorder, endpoints, index, &clients.stop);
+        let session = |index| Session::new(recorder, endpoints, Targets::of(index, balancer), &clients.stop);
         let pace = Duration::from_secs(1) * load.clients / load.ops_per_s.max(1);
         for index in 0..load.clients {
             let asking = clients::run(session(index), rng_of(load.seed, index), pace, load.mix);
@@ -145,12 +147,26 @@ fn rng_of(seed: u64, client: u32) -> StdRng {
 }
 
 /// The nodes that a client uses.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 enum Targets {
     /// All nodes, starting with this one.
     Any(usize),
     /// Only this node.
     Only(usize),
+    /// The nodes that the balancer at this URL chooses.
+    Balancer(String),
+}
+
+impl Targets {
+    /// Of six clients, two use a single node, and one uses the balancer.
+    fn of(client: u32, balancer: Option<&str>) -> Targets {
+        let place = client as usize;
+        match (place % 6, balancer) {
+            (2 | 5, _) => Targets::Only(place / 3),
+            (1, Some(url)) => Targets::Balancer(url.to_owned()),
+            _ => Targets::Any(place),
+        }
+    }
 }
 
 /// The connection of a client to the cluster, which is updated when the nodes change.
@@ -167,18 +183,13 @@ impl Session {
     fn new(
         recorder: &Recorder,
         endpoints: &watch::Receiver<Vec<Endpoint>>,
-        index: u32,
+        targets: Targets,
         stop: &watch::Sender<bool>,
     ) -> Session {
-        let place = index as usize;
         Session {
             number: recorder.client_number(),
             recorder: recorder.clone(),
-            targets: if index % 3 == 2 {
-                Targets::Only(place / 3)
-            } else {
-                Targets::Any(place)
-            },
+            targets,
             endpoints: endpoints.clone(),
             stop: stop.subscribe(),
             client: None,
@@ -199,7 +210,14 @@ impl Session {
         }
         let mut endpoints = self.endpoints.borrow_and_update().clone();
         let count = endpoints.len();
-        let name = match self.targets {
+        let name = match &self.targets {
+            Targets::Balancer(url) => {
+                endpoints = vec![Endpoint {
+                    name: BALANCER.to_owned(),
+                    url: url.clone(),
+                }];
+                BALANCER.to_owned()
+            }
             Targets::Any(first) => {
                 endpoints.rotate_left(first % count);
                 ANY.to_owned()

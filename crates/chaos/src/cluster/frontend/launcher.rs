@@ -1,0 +1,91 @@
+//! Starts balancers and web apps as children of this process, with the flags that `docker-compose.yml` gives them.
+
+use std::path::PathBuf;
+
+use kv_process::child::{Program, Restartable};
+use kv_process::ports;
+
+use super::server::{Runner, Server, WebApp};
+use crate::cluster::container::Container;
+use crate::cluster::node::credentials;
+
+/// The URLs of a balancer's listeners.
+#[derive(PartialEq, Eq)]
+pub(super) struct Urls {
+    pub(super) client: String,
+    pub(super) http: String,
+    pub(super) stats: String,
+}
+
+impl Urls {
+    pub(super) fn of(container: &Container) -> anyhow::Result<Urls> {
+        Ok(Urls {
+            client: container.url(2379)?,
+            http: container.url(8080)?,
+            stats: container.url(8404)?,
+        })
+    }
+}
+
+/// What the servers that a run starts have in common.
+pub(super) struct Launcher {
+    pub(super) binary: PathBuf,
+    pub(super) log_dir: PathBuf,
+}
+
+impl Launcher {
+    /// Starts a balancer for the nodes with these client URLs, which are separated by commas.
+    pub(super) fn balancer(&self, seeds: &str) -> anyhow::Result<(Server, Urls)> {
+        let first = ports::reserve(3)?;
+        let [client, http, stats] = [first, first + 1, first + 2].map(|port| format!("127.0.0.1:{port}"));
+        let flags = [
+            ["--listen-client", &client],
+            ["--listen-http", &http],
+            ["--listen-stats", &stats],
+            ["--seed", seeds],
+            ["--web-service", "webapp"],
+        ];
+        let server = self.start("balancer", "balancer", &flags)?;
+
+        let [client, http, stats] = [client, http, stats].map(|address| format!("http://{address}"));
+        Ok((server, Urls { client, http, stats }))
+    }
+
+    /// Starts a web app, which reaches the store through the balancer.
+    pub(super) fn web_app(&self, name: &str, port: u16, balancer: &Urls) -> anyhow::Result<WebApp> {
+        let address = format!("127.0.0.1:{port}");
+        let flags = [
+            ["--listen", &address],
+            ["--endpoints", &balancer.client],
+            ["--host-name", name],
+            ["--advertise", &format!("http://{address}")],
+        ];
+        let server = self.start(name, "web", &flags)?;
+        Ok(WebApp { server, address })
+    }
+
+    fn start(&self, name: &str, command: &str, flags: &[[&str; 2]]) -> anyhow::Result<Server> {
+        let mut program = Program {
+            binary: self.binary.clone(),
+            arguments: vec![command.to_owned()],
+            ..Program::default()
+        };
+        program
+            .arguments
+            .extend(flags.as_flattened().iter().map(ToString::to_string));
+        if let Some(user) = credentials() {
+            program.environment = vec![
+                ("QUORATE_USER".to_owned(), user.name),
+                ("QUORATE_PASSWORD".to_owned(), user.password),
+            ];
+        }
+
+        let mut process = Restartable {
+            program,
+            log: self.log_dir.join(format!("{name}.log")),
+            running: None,
+        };
+        process.start()?;
+        Ok(Server::new(name, Runner::Process(Box::new(process))))
+    }
+}

@@ -1,0 +1,41 @@
+//! The servers in front of a cluster's nodes: the balancer and the web apps.
+
+mod faults;
+mod launcher;
+mod probe;
+mod server;
+mod servers;
+mod setup;
+
+pub(crate) use servers::Servers;
+
+/// Where clients and visitors reach the balancer. The URLs stay the same during a run.
+#[derive(Debug, Clone)]
+pub(crate) struct Frontend {
+    /// The URL for clients of the store, if there is a balancer.
+    pub(crate) client_url: Option<String>,
+    /// The URL of the form, if there are web apps as well.
+    pub(crate) form_url: Option<String>,
+    /// Why there is no form.
+    pub(crate) absent: Option<String>,
+}
+
+impl Frontend {
+    /// For a run that has no balancer, for this reason.
+    pub(super) fn none(reason: &str) -> Frontend {
+        Frontend {
+            client_url: None,
+            form_url: None,
+            absent: Some(reason.to_owned()),
+        }
+    }
+
+    pub(super) fn of(servers: &Servers) -> Frontend {
+        let has_form = !servers.web_apps.is_empty();
+        Frontend {
+            client_url: Some(servers.urls.client.clone()),
+            form_url: has_form.then(|| servers.urls.http.clone()),
+            absent: (!has_form).then(|| "the cluster has no web apps".to_owned()),
+        }
+    }
+}

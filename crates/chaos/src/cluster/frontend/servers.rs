@@ -1,0 +1,132 @@
+//! The balancer and the web apps of a cluster, and whether they serve requests.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+
+use super::launcher::{Launcher, Urls};
+use super::probe::Probe;
+use super::server::{Runner, Server, WebApp};
+use crate::cluster::compose::Project;
+
+/// Timeout until the balancer has noticed a change, and every server is ready.
+const READY_WITHIN: Duration = Duration::from_secs(60);
+/// Pause between two checks.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// How a further web app is started.
+pub(super) enum Scaling {
+    /// As a child of this process, on this port.
+    Process(Launcher, u16),
+    /// As another replica of its service.
+    Compose(Project),
+}
+
+/// A balancer and the web apps behind it, of which there may be none.
+pub(crate) struct Servers {
+    pub(super) balancer: Server,
+    pub(super) urls: Urls,
+    /// The web apps that were there when the run began.
+    pub(super) web_apps: Vec<WebApp>,
+    /// The web app that the current fault has added.
+    pub(super) added: Option<WebApp>,
+    pub(super) scaling: Scaling,
+    probe: Probe,
+}
+
+impl Servers {
+    pub(super) fn new(
+        balancer: Server,
+        urls: Urls,
+        web_apps: Vec<WebApp>,
+        scaling: Scaling,
+    ) -> anyhow::Result<Servers> {
+        Ok(Servers {
+            balancer,
+            urls,
+            web_apps,
+            added: None,
+            scaling,
+            probe: Probe::new()?,
+        })
+    }
+
+    pub(crate) fn web_app_names(&self) -> Vec<String> {
+        let web_apps = self.web_apps.iter().chain(&self.added);
+        web_apps.map(|web_app| web_app.server.name.clone()).collect()
+    }
+
+    pub(crate) fn stats_url(&self) -> &str {
+        &self.urls.stats
+    }
+
+    /// Waits until every server is ready, and the balancer sends requests to every web app.
+    pub(crate) async fn until_ready(&mut self) -> anyhow::Result<()> {
+        let started = Instant::now();
+        loop {
+            self.all().try_for_each(Server::check_alive)?;
+            match self.check_ready().await {
+                Ok(()) => return Ok(()),
+                Err(error) if started.elapsed() > READY_WITHIN => return Err(error),
+                Err(_) => tokio::time::sleep(PAUSE).await,
+            }
+        }
+    }
+
+    async fn check_ready(&self) -> anyhow::Result<()> {
+        let usable = self.usable_backends().await?;
+        for WebApp { server, address } in self.web_apps.iter().chain(&self.added) {
+            let ready = self.probe.get(&format!("http://{address}/readyz")).await;
+            ready.with_context(|| format!("{} is not ready", server.name))?;
+            ensure!(
+                usable.contains(address),
+                "the balancer sends no requests to {}",
+                server.name
+            );
+        }
+
+        let ready = self.probe.get(&format!("{}/readyz", self.urls.stats)).await;
+        ready.map(drop).context("the balancer is not ready")
+    }
+
+    /// Waits until the balancer sends no more requests to the address of a web app that has stopped.
+    pub(super) async fn until_unused(&self, address: &String) -> anyhow::Result<()> {
+        let started = Instant::now();
+        while self.usable_backends().await?.contains(address) {
+            ensure!(
+                started.elapsed() < READY_WITHIN,
+                "the balancer still sends requests to the removed web app at {address}"
+            );
+            tokio::time::sleep(PAUSE).await;
+        }
+        Ok(())
+    }
+
+    async fn usable_backends(&self) -> anyhow::Result<Vec<String>> {
+        let usable = self.probe.usable_backends(&self.urls.stats).await;
+        usable.context("the balancer does not respond")
+    }
+
+    /// Starts or continues the servers that a fault has stopped.
+    pub(crate) fn resume(&mut self) -> anyhow::Result<()> {
+        self.balancer.resume()?;
+        self.web_apps.iter_mut().try_for_each(WebApp::resume)
+    }
+
+    /// Kills the servers that are children of this process.
+    pub(crate) async fn end(&mut self) -> anyhow::Result<()> {
+        for server in self.all() {
+            if let Runner::Process(process) = &mut server.runner {
+                process.kill().await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn all(&mut self) -> impl Iterator<Item = &mut Server> {
+        let web_apps = self.web_apps.iter_mut().chain(&mut self.added);
+        web_apps
+            .map(|web_app| &mut web_app.server)
+            .chain([&mut self.balancer])
+    }
+}

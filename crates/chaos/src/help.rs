@@ -1,0 +1,49 @@
+//! The help for a single fault, which `quorate chaos FAULT --help` and the scripts print.
+
+use std::ffi::OsString;
+
+use clap::{Command, ValueEnum};
+
+use crate::kind::Kind;
+
+const EXIT_CODES: &str = "Exit code: 0 if all checks passed, 1 if a guarantee was violated, 2 if the run was inconclusive.\n\
+                          `quorate chaos --help` lists the other faults.";
+
+/// Restricts the help of `quorate chaos` to one fault, if `arguments` begin with its name and ask for help.
+#[must_use]
+pub fn with_fault_help(command: Command, arguments: &[OsString]) -> Command {
+    let wants_help = arguments.iter().any(|word| word == "--help" || word == "-h");
+    let fault = arguments
+        .first()
+        .and_then(|word| Kind::from_str(word.to_str()?, false).ok());
+    let Some(fault) = fault.filter(|_| wants_help) else {
+        return command;
+    };
+
+    let about = fault
+        .to_possible_value()
+        .and_then(|value| value.get_help().cloned());
+    command
+        .about(about.unwrap_or_default())
+        .override_usage(format!("quorate chaos {} [OPTIONS]", fault.name()))
+        .after_help(EXIT_CODES)
+        .mut_args(|flag| {
+            if applies(flag.get_id().as_str(), fault) {
+                flag
+            } else {
+                flag.hide(true)
+            }
+        })
+}
+
+/// Whether the argument with this ID has any effect on a fault.
+fn applies(id: &str, fault: Kind) -> bool {
+    match id {
+        "fault" | "again" => false,
+        "shape" => matches!(fault, Kind::Partition | Kind::Soak),
+        "spinning" | "etcd" => fault == Kind::Busy,
+        "minio" | "lack" => fault == Kind::LoseCluster,
+        "nodes_only" => !fault.needs().balancer,
+        _ => true,
+    }
+}

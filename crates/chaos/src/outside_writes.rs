@@ -1,0 +1,65 @@
+//! Finds the revisions that the web apps create in a temporary cluster, so that the history must still explain all others.
+
+use std::convert::Infallible;
+
+use kv_client::WatchItem;
+use kv_process::errln;
+use kv_proto::etcdserverpb::WatchCreateRequest;
+use quorate_checkers::internals::OutsideWrites;
+use tokio::sync::watch;
+
+use crate::cluster::{Endpoint, retry};
+use crate::workload::client_of;
+
+/// Records the writes to keys without this prefix, until the future is dropped.
+pub(crate) async fn record(
+    mut endpoints: watch::Receiver<Vec<Endpoint>>,
+    prefix: &str,
+    writes: &mut OutsideWrites,
+) -> Infallible {
+    loop {
+        let nodes = endpoints.borrow_and_update().clone();
+        tokio::select! {
+            Ok(()) = endpoints.changed() => {}
+            ended = follow(&nodes, prefix, writes) => {
+                if let Err(error) = ended {
+                    errln!("The watch on the web apps' writes ended at revision {}: {error:#}", writes.through);
+                }
+                return std::future::pending().await;
+            }
+        }
+    }
+}
+
+async fn follow(nodes: &[Endpoint], prefix: &str, writes: &mut OutsideWrites) -> anyhow::Result<()> {
+    let is_first = writes.through == 0;
+    let all_keys = WatchCreateRequest {
+        key: vec![0].into(),
+        range_end: vec![0].into(),
+        start_revision: if is_first {
+            0
+        } else {
+            writes.through.cast_signed() + 1
+        },
+        ..WatchCreateRequest::default()
+    };
+    let client = client_of(nodes)?;
+    let mut watch = retry(|| async { Ok(client.watch(all_keys.clone()).await?) }).await?;
+    if is_first {
+        writes.after = watch.created_revision().cast_unsigned();
+        writes.through = writes.after;
+    }
+
+    while let Some(item) = watch.next().await {
+        let WatchItem::Events { events, .. } = item? else {
+            continue;
+        };
+        for kv in events.into_iter().filter_map(|event| event.kv) {
+            writes.through = kv.mod_revision.cast_unsigned();
+            if !kv.key.starts_with(prefix.as_bytes()) {
+                writes.revisions.insert(writes.through);
+            }
+        }
+    }
+    Ok(())
+}

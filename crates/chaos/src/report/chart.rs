@@ -1,0 +1,368 @@
+//! The report's chart: faults, leaders, the visitors' waits and the store's load, on one time axis that ends with the load.
+
+use std::fmt::Write as _;
+use std::ops::Range;
+
+use quorate_checkers::history::Record;
+
+use super::Summary;
+use super::escape::escape;
+use super::timeline::{Slice, Timeline};
+use crate::fault::Injected;
+use crate::visitors::{SiteHistory, VisitOutcome};
+
+/// The width of the time axis, unless the labels of the faults need more.
+const WIDTH_MIN: f64 = 1100.0;
+const WIDTH_PER_FAULT_MAX: f64 = 60.0;
+/// The margins beside the time axis.
+const LEFT: f64 = 60.0;
+const RIGHT: f64 = 20.0;
+/// The space that text takes.
+const CHARACTER_WIDTH: f64 = 7.0;
+const LINE_HEIGHT: f64 = 14.0;
+/// The space above each panel, which holds its title.
+const TITLE_HEIGHT: f64 = 34.0;
+/// The number of colours for leaders in the style sheet.
+const LEADER_COLOURS: usize = 5;
+
+const SITE_LEGEND: &str = "<li><i class=visit></i>registration<li><i class=error></i>error page or no confirmation\
+    <li><i class=closed></i>site closed";
+const STORE_LEGEND: &str = "<li><i class=answered></i>operations that were answered<li><i class=failed></i>failed, \
+    certainly without effect<li><i class=unknown></i>outcome unknown<li><i class=gap></i>longest time without an \
+    acknowledged write<li><i class=p50></i>median latency<li><i class=max></i>longest latency";
+
+/// The chart and its legend.
+pub(super) fn draw(summary: &Summary, history: &[Record]) -> String {
+    let timeline = Timeline::new(history, summary.load_ended_ns);
+    let mut chart = Chart::new(&summary.faults, timeline.end_ns);
+    chart.fault_labels(&summary.faults);
+    let top = chart.bottom;
+
+    chart.leaders(summary);
+    if let Some(site) = &summary.site {
+        chart.visits(site);
+    }
+    chart.operations(&timeline);
+    for gap in summary.gaps.iter().flatten() {
+        chart.mark_below("gap", gap.from_ns..gap.to_ns, "no write");
+    }
+    chart.latencies(&timeline);
+    chart.time_axis();
+
+    let panels = std::mem::take(&mut chart.svg);
+    for fault in &summary.faults {
+        chart.rectangle(
+            "fault",
+            fault.start_ns..fault.end_ns,
+            top..chart.bottom,
+            &fault.words,
+        );
+    }
+
+    let width = LEFT + chart.width + RIGHT;
+    format!(
+        "<div class=scroll tabindex=0><svg class=chart viewBox='0 0 {width:.0} {height:.0}' style='min-width:{least:.0}px' \
+         aria-label=timeline>{background}{panels}</svg></div><p class='soft {hint}'>Scroll the chart sideways to see the whole run.</p>\
+         <ul class=legend><li><i class=fault></i>fault, until every server has recovered{site_legend}{STORE_LEGEND}</ul>",
+        height = chart.bottom + 2.0 * LINE_HEIGHT,
+        least = width * 0.8,
+        background = chart.svg,
+        hint = if chart.width > 1.3 * WIDTH_MIN {
+            ""
+        } else {
+            "narrow"
+        },
+        site_legend = if summary.site.is_some() { SITE_LEGEND } else { "" },
+    )
+}
+
+/// A drawing to which panels are added from top to bottom.
+struct Chart {
+    svg: String,
+    end_ns: u64,
+    width: f64,
+    /// The lower edge of the latest panel.
+    bottom: f64,
+}
+
+/// A logarithmic axis for durations.
+struct Scale {
+    ms: Range<f64>,
+    y: Range<f64>,
+}
+
+impl Scale {
+    fn y(&self, ms: f64) -> f64 {
+        let part = (ms / self.ms.start)
+            .log(self.ms.end / self.ms.start)
+            .clamp(0.0, 1.0);
+        self.y.end - part * (self.y.end - self.y.start)
+    }
+}
+
+impl Chart {
+    /// An empty chart that is wide enough for a vertical label on each fault.
+    fn new(faults: &[Injected], end_ns: u64) -> Chart {
+        let closest_ns = faults
+            .windows(2)
+            .map(|pair| pair[1].start_ns - pair[0].start_ns)
+            .min();
+        let needed = LINE_HEIGHT * end_ns as f64 / closest_ns.unwrap_or(end_ns) as f64;
+        let width = needed
+            .min(WIDTH_PER_FAULT_MAX * faults.len() as f64)
+            .max(WIDTH_MIN);
+        Chart {
+            svg: String::new(),
+            end_ns,
+            width,
+            bottom: 0.0,
+        }
+    }
+
+    /// Writes the labels horizontally if they all fit, and otherwise vertically.
+    fn fault_labels(&mut self, faults: &[Injected]) {
+        let lengths = faults.iter().map(|fault| fault.fault.label().chars().count());
+        let longest = lengths.max().unwrap_or(0) as f64 * CHARACTER_WIDTH;
+        let starts: Vec<f64> = faults
+            .iter()
+            .map(|fault| self.x(fault.start_ns))
+            .chain([LEFT + self.width])
+            .collect();
+        let fit = starts.windows(2).all(|pair| pair[1] - pair[0] > longest);
+        let (baseline, indent, angle) = if fit {
+            (LINE_HEIGHT, 0.0, 0)
+        } else {
+            (longest, 9.0, -90)
+        };
+
+        for (index, (fault, x)) in faults.iter().zip(starts).enumerate() {
+            let _ = write!(
+                self.svg,
+                "<a href='#fault-{index}'><text class=label transform='translate({:.1} {baseline}) rotate({angle})'>{}</text></a>",
+                x + indent,
+                escape(&fault.fault.label()),
+            );
+        }
+        self.bottom = baseline + 6.0;
+    }
+
+    fn leaders(&mut self, summary: &Summary) {
+        let y = self.bottom + 8.0..self.bottom + 30.0;
+        self.bottom = y.end;
+        self.text("title", 0.0, y.end - 7.0, "Leader");
+
+        let mut known: Vec<&str> = Vec::new();
+        let ends = summary.reigns.iter().skip(1).map(|next| next.from_ns);
+        for (reign, to_ns) in summary.reigns.iter().zip(ends.chain([self.end_ns])) {
+            let Some(leader) = reign.leader.as_deref() else {
+                continue;
+            };
+            if !known.contains(&leader) {
+                known.push(leader);
+            }
+            let colour = known.iter().position(|name| *name == leader).unwrap_or(0) % LEADER_COLOURS;
+            let tooltip = format!("{leader}, term {}", reign.term);
+            self.rectangle(&format!("t{colour}"), reign.from_ns..to_ns, y.clone(), &tooltip);
+
+            let x = self.x(reign.from_ns) + 4.0;
+            if self.x(to_ns) - x > leader.len() as f64 * CHARACTER_WIDTH {
+                self.text("leader", x, y.end - 7.0, leader);
+            }
+        }
+    }
+
+    fn visits(&mut self, site: &SiteHistory) {
+        let scale = self.duration_panel("Wait from opening the form to the answer", 0..6);
+        let mut answered = String::new();
+        let mut errors = String::new();
+        for visit in site.visits.iter().filter(|visit| visit.start_ns < self.end_ns) {
+            let dots = match visit.outcome {
+                VisitOutcome::Confirmed(_) | VisitOutcome::Taken(_) => &mut answered,
+                _ => &mut errors,
+            };
+            let _ = write!(
+                dots,
+                "M{:.1} {:.1}h0",
+                self.x(visit.start_ns),
+                scale.y(visit.wait_ms())
+            );
+        }
+        let _ = write!(
+            self.svg,
+            "<path class=visit d='{answered}'/><path class=error d='{errors}'/>"
+        );
+
+        for closure in &site.closures {
+            self.mark_below("closed", closure.clone(), "closed");
+        }
+    }
+
+    fn operations(&mut self, timeline: &Timeline) {
+        let y = self.panel("Operations of the store per second", 130.0);
+        let totals = timeline
+            .slices
+            .iter()
+            .map(|slice| slice.ok + slice.failed + slice.unknown);
+        let highest = totals.max().unwrap_or(0).max(1) as f64;
+        self.grid_line(
+            y.start,
+            &format!("{:.0}", highest * 1e9 / timeline.slice_ns as f64),
+        );
+        self.grid_line(y.end, "0");
+
+        for (index, slice) in (0..).zip(&timeline.slices) {
+            let period = index * timeline.slice_ns..(index + 1) * timeline.slice_ns;
+            let mut bottom = y.end;
+            for (count, class) in [
+                (slice.ok, "answered"),
+                (slice.failed, "failed"),
+                (slice.unknown, "unknown"),
+            ] {
+                if count > 0 {
+                    let height = (count as f64 / highest * (y.end - y.start)).max(1.0);
+                    self.rectangle(
+                        class,
+                        period.clone(),
+                        bottom - height..bottom,
+                        &format!("{count} {class}"),
+                    );
+                    bottom -= height;
+                }
+            }
+        }
+    }
+
+    fn latencies(&mut self, timeline: &Timeline) {
+        let scale = self.duration_panel("Latency of the store", -1..5);
+        self.curve("p50", timeline, |slice| scale.y(slice.p50_ms));
+        self.curve("max", timeline, |slice| scale.y(slice.max_ms));
+    }
+
+    /// A line through all slices with answered operations.
+    fn curve(&mut self, class: &str, timeline: &Timeline, y: impl Fn(&Slice) -> f64) {
+        let mut path = String::new();
+        let mut pen = "M";
+        for (index, slice) in (0..).zip(&timeline.slices) {
+            if slice.ok == 0 {
+                pen = "M";
+                continue;
+            }
+            let middle = self.x(index * timeline.slice_ns + timeline.slice_ns / 2);
+            let _ = write!(path, "{pen}{middle:.1} {:.1}", y(slice));
+            pen = "L";
+        }
+        let _ = write!(self.svg, "<path class={class} d='{path}'/>");
+    }
+
+    fn time_axis(&mut self) {
+        let seconds = self.end_ns / 1_000_000_000;
+        let ticks_max = self.width / (10.0 * CHARACTER_WIDTH);
+        let mut steps = [1_usize, 2, 5, 10, 20, 30, 60, 120, 300, 600, 1_800, 3_600].into_iter();
+        let step = steps
+            .find(|step| seconds as f64 / *step as f64 <= ticks_max)
+            .unwrap_or(7_200);
+        for second in (0..=seconds).step_by(step) {
+            self.text(
+                "time",
+                self.x(second * 1_000_000_000),
+                self.bottom + 20.0,
+                &format!("{second} s"),
+            );
+        }
+    }
+
+    /// Adds an empty panel, and returns its upper and lower edge.
+    fn panel(&mut self, title: &str, height: f64) -> Range<f64> {
+        let top = self.bottom + TITLE_HEIGHT;
+        self.text("title", 0.0, top - 11.0, title);
+        self.bottom = top + height;
+        top..self.bottom
+    }
+
+    /// Adds a panel with a grid line for each of these powers of ten, in milliseconds.
+    fn duration_panel(&mut self, title: &str, powers: Range<i32>) -> Scale {
+        let scale = Scale {
+            ms: 10_f64.powi(powers.start)..10_f64.powi(powers.end - 1),
+            y: self.panel(title, 110.0),
+        };
+        for ms in powers.map(|power| 10_f64.powi(power)) {
+            let label = if ms < 1e3 {
+                format!("{ms} ms")
+            } else {
+                format!("{} s", ms / 1e3)
+            };
+            self.grid_line(scale.y(ms), &label);
+        }
+        scale
+    }
+
+    fn grid_line(&mut self, y: f64, label: &str) {
+        self.text("value", LEFT - 8.0, y + 4.0, label);
+        let _ = write!(
+            self.svg,
+            "<path class=line d='M{LEFT} {y:.1}h{:.1}'/>",
+            self.width
+        );
+    }
+
+    /// Marks a period below the latest panel.
+    fn mark_below(&mut self, class: &str, period: Range<u64>, what: &str) {
+        let tooltip = format!("{what} for {} ms", (period.end - period.start) / 1_000_000);
+        self.rectangle(class, period, self.bottom + 2.0..self.bottom + 7.0, &tooltip);
+    }
+
+    fn rectangle(&mut self, class: &str, period: Range<u64>, y: Range<f64>, tooltip: &str) {
+        let x = self.x(period.start);
+        let width = (self.x(period.end) - x).max(1.0);
+        let _ = write!(
+            self.svg,
+            "<rect class={class} x='{x:.2}' y='{:.1}' width='{width:.2}' height='{:.1}'><title>{}</title></rect>",
+            y.start,
+            y.end - y.start,
+            escape(tooltip),
+        );
+    }
+
+    fn text(&mut self, class: &str, x: f64, y: f64, text: &str) {
+        let _ = write!(
+            self.svg,
+            "<text class={class} x='{x:.1}' y='{y:.1}'>{}</text>",
+            escape(text)
+        );
+    }
+
+    fn x(&self, ns: u64) -> f64 {
+        LEFT + ns.min(self.end_ns) as f64 / self.end_ns as f64 * self.width
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fault::{Fault, FaultKind};
+
+    const SECOND: u64 = 1_000_000_000;
+
+    #[test]
+    fn every_fault_of_a_long_run_has_room_for_its_label() {
+        let faults = (0..120).map(|index| Injected {
+            fault: Fault {
+                what: FaultKind::RestartBalancer,
+                hold_ms: 0,
+            },
+            words: String::new(),
+            start_ns: (5 * index + index % 2) * SECOND,
+            end_ns: (5 * index + 3) * SECOND,
+            elections: None,
+            diagnosis: Vec::new(),
+        });
+        let faults: Vec<_> = faults.collect();
+
+        let mut chart = Chart::new(&faults, 600 * SECOND);
+        chart.fault_labels(&faults);
+        assert_eq!(chart.svg.matches("rotate(-90)'>restart balancer<").count(), 120);
+        for pair in faults.windows(2) {
+            assert!((chart.x(pair[1].start_ns) - chart.x(pair[0].start_ns)).round() >= LINE_HEIGHT);
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Compares every update of a live list with the names that the store had at its revision.
+//!
+//! Checking only the final list would miss most errors, because reloading the page repairs it, and it shows only the newest names.
+
+use std::collections::BTreeSet;
+
+use crate::visitors::history::{ListUpdate, SiteHistory, StoredName, StoredNames, UpdateSource};
+
+/// One line per violation.
+pub(super) fn violations(history: &SiteHistory, stored: &StoredNames) -> Vec<String> {
+    let mut by_revision: Vec<_> = stored.names.iter().collect();
+    by_revision.sort_by_key(|(_, entry)| entry.revision);
+
+    let mut violations = Vec::new();
+    for (number, updates) in (1..).zip(&history.lists) {
+        let mut problems = Vec::new();
+        let mut delivered = 0;
+        for update in updates {
+            let existing = by_revision.partition_point(|(_, entry)| entry.revision <= update.revision);
+            let first = match update.source {
+                UpdateSource::Page { .. } => 0,
+                UpdateSource::Event => existing.min(delivered),
+            };
+            problems.extend(compare(update, &by_revision[first..existing], stored));
+            delivered = existing;
+        }
+
+        if let Some((name, _)) = by_revision.get(delivered)
+            && !history.is_abandoned
+        {
+            problems.push(format!("stopped before {name}"));
+        }
+        violations.extend(problems.iter().map(|problem| format!("list {number} {problem}")));
+    }
+    violations
+}
+
+/// Compares the rows of an update with the names of the revisions that it covers.
+fn compare(update: &ListUpdate, covered: &[(&String, &StoredName)], stored: &StoredNames) -> Vec<String> {
+    let revision = update.revision;
+    let mut expected: BTreeSet<_> = covered
+        .iter()
+        .map(|(name, entry)| (*name, &entry.registered_at))
+        .collect();
+    let mut problems = Vec::new();
+    for row in &update.rows {
+        // A registration with an unknown outcome can take effect after the store was read.
+        let may_be_late = revision > stored.revision && !stored.names.contains_key(&row.name);
+        if !expected.remove(&(&row.name, &row.registered_at)) && !may_be_late {
+            problems.push(format!(
+                "has a repeated or wrong row for {} at revision {revision}",
+                row.name
+            ));
+        }
+    }
+
+    if let UpdateSource::Page { ends_at: Some(end) } = &update.source {
+        expected.retain(|(_, registered_at)| *registered_at > end);
+    }
+    problems.extend(
+        expected
+            .iter()
+            .map(|(name, _)| format!("lacks {name} at revision {revision}")),
+    );
+    problems
+}

@@ -1,0 +1,115 @@
+//! Compares what visitors were told with the names in the store. Each check returns one line per violation.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::visitors::history::{StoredNames, Visit, VisitOutcome};
+
+pub(super) fn by_name(visits: &[Visit]) -> BTreeMap<&str, Vec<&Visit>> {
+    let mut groups: BTreeMap<&str, Vec<&Visit>> = BTreeMap::new();
+    for visit in visits {
+        groups.entry(&visit.name).or_default().push(visit);
+    }
+    groups
+}
+
+/// The names that the site accepted.
+pub(in crate::visitors) fn confirmed(visits: &[Visit]) -> BTreeSet<&str> {
+    visits
+        .iter()
+        .filter(|visit| visit.has_won())
+        .map(|visit| visit.name.as_str())
+        .collect()
+}
+
+/// Confirmed names that are missing from the store or from its list.
+pub(in crate::visitors) fn lost(visits: &[Visit], stored: &StoredNames) -> Vec<String> {
+    let indexed: BTreeSet<_> = stored
+        .index
+        .iter()
+        .map(|row| (row.name.as_str(), &row.registered_at))
+        .collect();
+    let mut violations = Vec::new();
+    for name in confirmed(visits) {
+        match stored.names.get(name) {
+            Some(entry) if indexed.contains(&(name, &entry.registered_at)) => {}
+            Some(_) => violations.push(format!(
+                "{name} was confirmed, but is not in the index of the list"
+            )),
+            None => violations.push(format!("{name} was confirmed, but is not stored")),
+        }
+    }
+    violations
+}
+
+/// Names that were stored more than once, whether confirmed or not.
+pub(in crate::visitors) fn duplicated(stored: &StoredNames) -> Vec<String> {
+    let mut writes: BTreeMap<&str, u64> = BTreeMap::new();
+    for row in &stored.index {
+        *writes.entry(&row.name).or_default() += 1;
+    }
+    for (name, entry) in &stored.names {
+        let count = writes.entry(name).or_default();
+        *count = entry.version.max(*count);
+    }
+
+    writes.retain(|_, count| *count > 1);
+    writes
+        .iter()
+        .map(|(name, count)| format!("{name} was stored {count} times"))
+        .collect()
+}
+
+/// Stored names that differ from their confirmation.
+pub(super) fn changed(visits: &[Visit], stored: &StoredNames) -> Vec<String> {
+    let mut violations = Vec::new();
+    for Visit { name, outcome, .. } in visits {
+        match (outcome, stored.names.get(name)) {
+            (VisitOutcome::Confirmed(at), Some(entry)) if *at != entry.registered_at => {
+                violations.push(format!(
+                    "{name} was confirmed with {at}, but is stored with {}",
+                    entry.registered_at
+                ));
+            }
+            (VisitOutcome::ConfirmationMissing, Some(_)) => {
+                violations.push(format!(
+                    "{name} was accepted, but the next page did not have it yet"
+                ));
+            }
+            _ => {}
+        }
+    }
+    violations
+}
+
+/// Names with several winners or none, and losers who were not shown the winner. A visitor without an answer may have won.
+pub(super) fn wrong_winners(visits: &[Visit], stored: &StoredNames) -> Vec<String> {
+    let mut violations = Vec::new();
+    for (name, rivals) in by_name(visits) {
+        let winners = rivals.iter().filter(|visit| visit.has_won()).count();
+        if winners > 1 {
+            violations.push(format!("{name} was confirmed to {winners} visitors"));
+        }
+        if rivals
+            .iter()
+            .all(|visit| matches!(visit.outcome, VisitOutcome::Taken(_)))
+        {
+            violations.push(format!(
+                "everybody who asked for {name} was told that it is taken"
+            ));
+        }
+
+        for visit in rivals {
+            if let VisitOutcome::Taken(at) = &visit.outcome
+                && stored
+                    .names
+                    .get(name)
+                    .is_none_or(|entry| entry.registered_at != *at)
+            {
+                violations.push(format!(
+                    "{name} was reported as taken at {at}, but no such entry is stored"
+                ));
+            }
+        }
+    }
+    violations
+}

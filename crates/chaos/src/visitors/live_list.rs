@@ -1,0 +1,101 @@
+//! Follows the list of names as the page's script does: loads the page, listens for server-sent events from its revision on,
+//! and loads it again if the web app asks for that. Errors are not visible to a visitor, so they only delay the list.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use reqwest::{Client, Url, header};
+use tokio::sync::watch;
+
+use super::history::{ListUpdate, UpdateSource};
+use super::page::{self, Page};
+
+/// Pause before another attempt, as the web app requests it from browsers.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// The script's timeout for loading the page.
+const LOAD_WITHIN: Duration = Duration::from_secs(10);
+
+/// An open page.
+pub(super) struct LiveList {
+    pub(super) http: Client,
+    pub(super) home: Url,
+    pub(super) updates: watch::Sender<Vec<ListUpdate>>,
+}
+
+impl LiveList {
+    /// Records updates until the future is dropped.
+    pub(super) async fn follow(self) {
+        loop {
+            while self.load().await.is_err() {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            while self.listen().await.is_err() {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn load(&self) -> anyhow::Result<()> {
+        let page = Page::fetch(self.http.get(self.home.clone()).timeout(LOAD_WITHIN)).await?;
+        let rows = page.rows();
+        let last = rows.last().filter(|_| page.has_older_names());
+        let update = ListUpdate {
+            revision: page.revision().context("the page has no list")?,
+            source: UpdateSource::Page {
+                ends_at: last.map(|row| row.registered_at.clone()),
+            },
+            rows,
+        };
+        self.updates.send_modify(|updates| updates.push(update));
+        Ok(())
+    }
+
+    /// Succeeds when the web app asks for the page to be loaded again.
+    async fn listen(&self) -> anyhow::Result<()> {
+        let after = revision_of(&self.updates.borrow());
+        let request = self.http.get(self.home.join(&format!("/events?after={after}"))?);
+        let mut response = request
+            .header(header::ACCEPT, "text/event-stream")
+            .send()
+            .await?
+            .error_for_status()?;
+
+        let mut received = Vec::new();
+        while let Some(chunk) = response.chunk().await? {
+            received.extend_from_slice(&chunk);
+            while let Some(end) = received.windows(2).position(|pair| pair == b"\n\n") {
+                let event = String::from_utf8(received.drain(..end + 2).collect())?;
+                match field(&event, "event").as_str() {
+                    "missed" => return Ok(()),
+                    "names" => self.add_names(&event)?,
+                    _ => {}
+                }
+            }
+        }
+        bail!("the stream ended")
+    }
+
+    fn add_names(&self, event: &str) -> anyhow::Result<()> {
+        let update = ListUpdate {
+            revision: field(event, "id").parse()?,
+            rows: page::rows(&field(event, "data")),
+            source: UpdateSource::Event,
+        };
+        self.updates.send_modify(|updates| updates.push(update));
+        Ok(())
+    }
+}
+
+/// The revision that a list has reached.
+pub(super) fn revision_of(updates: &[ListUpdate]) -> u64 {
+    updates.last().map_or(0, |update| update.revision)
+}
+
+/// The value of a field of an event, with its lines joined.
+fn field(event: &str, name: &str) -> String {
+    let values = event
+        .lines()
+        .filter_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    values.map(str::trim_start).collect()
+}

@@ -1,0 +1,187 @@
+//! Visitors who use the site during a run: they register names through the balancer and the form, and follow the live list.
+//!
+//! Their observations form a [`SiteHistory`], which is saved and is the only input of the checks. People may use the site at the
+//! same time, so the run picks random names, and neither records nor removes any others.
+
+mod browser;
+mod checks;
+mod closures;
+mod figures;
+mod history;
+mod live_list;
+mod page;
+mod shares;
+mod stored;
+mod visitor;
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::time::Duration;
+
+use anyhow::Context;
+use kv_process::errln;
+use reqwest::Url;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::cluster::{Cluster, retry};
+use crate::workload::Recorder;
+pub(crate) use checks::check;
+use closures::Probe;
+pub(crate) use figures::{Figures, Impact};
+use history::{ListUpdate, Shares, StoredNames, Visit};
+pub(crate) use history::{SiteHistory, VisitOutcome};
+use live_list::LiveList;
+use visitor::Visitor;
+
+const VISITORS: u32 = 4;
+const LIVE_LISTS: usize = 2;
+/// A registration and its two pages cost about this many operations of the store.
+const OPERATIONS_PER_NAME: u32 = 10;
+const NAMES_PER_S_MAX: u32 = 5;
+/// Timeout for each step at the end of a run, when all faults have been undone.
+const FINISH_WITHIN: Duration = Duration::from_secs(60);
+
+/// The running visitors.
+pub(crate) struct Visitors {
+    home: Url,
+    deadline: watch::Sender<Option<Instant>>,
+    registering: JoinSet<Vec<Visit>>,
+    /// The tasks that write to `lists` and `closures`.
+    observers: JoinSet<()>,
+    lists: Vec<watch::Receiver<Vec<ListUpdate>>>,
+    closures: watch::Receiver<Vec<Range<u64>>>,
+}
+
+impl Visitors {
+    /// Starts visitors of the form at this URL, whose load on the store stays within about `ops_per_s`.
+    pub(crate) fn start(form_url: &str, ops_per_s: u32, clock: &Recorder) -> anyhow::Result<Visitors> {
+        let home = Url::parse(form_url)?;
+        let http = browser::http().build()?;
+
+        let mut observers = JoinSet::new();
+        let (sender, closures) = watch::channel(Vec::new());
+        observers.spawn(Probe::new(&home)?.record(clock.clone(), sender));
+        let mut lists = Vec::new();
+        for _ in 0..LIVE_LISTS {
+            let list = LiveList {
+                http: http.clone(),
+                home: home.clone(),
+                updates: watch::Sender::default(),
+            };
+            lists.push(list.updates.subscribe());
+            observers.spawn(list.follow());
+        }
+
+        let second = Duration::from_secs(1);
+        let spacing = (second * OPERATIONS_PER_NAME / ops_per_s.max(1)).max(second / NAMES_PER_S_MAX);
+        let deadline = watch::Sender::new(None);
+        let mut registering = JoinSet::new();
+        for number in 0..VISITORS {
+            let visitor = Visitor {
+                number,
+                http: http.clone(),
+                home: home.clone(),
+                clock: clock.clone(),
+                deadline: deadline.subscribe(),
+            };
+            registering.spawn(visitor.run(Instant::now() + spacing * number, spacing * VISITORS));
+        }
+
+        Ok(Visitors {
+            home,
+            deadline,
+            registering,
+            observers,
+            lists,
+            closures,
+        })
+    }
+
+    /// Lets each visitor register a last name. Call this once all faults are undone, or the run counts as abandoned.
+    pub(crate) fn wind_down(&self) {
+        self.deadline.send_replace(Some(Instant::now() + FINISH_WITHIN));
+    }
+
+    /// Stops the visitors, completes their history with the final state, and removes their names.
+    pub(crate) async fn finish(mut self, cluster: &Cluster) -> anyhow::Result<SiteHistory> {
+        let is_abandoned = self.deadline.borrow().is_none();
+        if is_abandoned {
+            self.deadline.send_replace(Some(Instant::now()));
+        }
+        let mut visits = std::mem::take(&mut self.registering).join_all().await.concat();
+        visits.sort_by_key(|visit| visit.start_ns);
+        let names: BTreeSet<String> = visits.iter().map(|visit| visit.name.clone()).collect();
+
+        let client = cluster.client()?;
+        let stored = or_warn("read the registered names", stored::read(&client, &names).await);
+        if let Some(stored) = &stored
+            && !is_abandoned
+        {
+            self.wait_for_lists(stored).await;
+        }
+        self.observers.shutdown().await;
+        or_warn(
+            "remove the names of this run, chaos-…",
+            stored::remove(&client, &names).await,
+        );
+
+        let shares = if is_abandoned {
+            None
+        } else {
+            or_warn(
+                "measure the shares of the web apps",
+                self.measure_shares(cluster).await,
+            )
+        };
+        Ok(SiteHistory {
+            visits,
+            lists: self.updates_of(&names),
+            closures: self.closures.borrow().clone(),
+            stored,
+            shares,
+            is_abandoned,
+        })
+    }
+
+    async fn wait_for_lists(&mut self, stored: &StoredNames) {
+        let newest = stored.names.values().map(|name| name.revision).max().unwrap_or(0);
+        let deadline = Instant::now() + FINISH_WITHIN;
+        for list in &mut self.lists {
+            // The checks report a list that stays behind.
+            let _ = timeout_at(
+                deadline,
+                list.wait_for(|updates| live_list::revision_of(updates) >= newest),
+            )
+            .await;
+        }
+    }
+
+    /// The updates of all lists, without the names of other visitors.
+    fn updates_of(&self, names: &BTreeSet<String>) -> Vec<Vec<ListUpdate>> {
+        let mut lists: Vec<_> = self.lists.iter().map(|list| list.borrow().clone()).collect();
+        for update in lists.iter_mut().flatten() {
+            update.rows.retain(|row| names.contains(&row.name));
+        }
+        lists
+    }
+
+    async fn measure_shares(&self, cluster: &Cluster) -> anyhow::Result<Vec<Shares>> {
+        let http = browser::http().build()?;
+        let stats_url = cluster.stats_url().context("the balancer has no statistics")?;
+        let hosts = cluster.web_app_names();
+        timeout(
+            FINISH_WITHIN,
+            retry(|| shares::measure(&http, &self.home, stats_url, &hosts)),
+        )
+        .await?
+    }
+}
+
+/// Prints why a step failed. The checks that need its result are then undecided.
+fn or_warn<T>(step: &str, result: anyhow::Result<T>) -> Option<T> {
+    result
+        .inspect_err(|error| errln!("Could not {step}: {error:#}"))
+        .ok()
+}

@@ -1,0 +1,122 @@
+//! Measures how the balancer distributes pages and forms.
+//!
+//! Counts over a whole run prove little: faults and failed health checks skew them, and other visitors take turns too.
+//! So a short series of requests is sent one at a time, and counted by the host name on each response. The series is valid
+//! if the balancer's statistics show that every web app stayed up and no request was retried. Its result plays no part in that.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use anyhow::{Context, ensure};
+use reqwest::{Client, RequestBuilder, Url};
+use serde::Deserialize;
+
+use super::history::Shares;
+use super::page::Page;
+
+/// Requests of each kind per web app.
+const ROUNDS: usize = 10;
+/// The balancer restarts its rotations at most once in this many requests for other paths.
+const REQUESTS_PER_RESTART: u64 = 100;
+
+#[derive(Deserialize)]
+struct Statistics {
+    pools: Vec<Pool>,
+}
+
+#[derive(Deserialize)]
+struct Pool {
+    kind: String,
+    route: Option<String>,
+    requests: u64,
+    retries: u64,
+    backends: Vec<Backend>,
+}
+
+#[derive(Deserialize)]
+struct Backend {
+    state: String,
+    since_ms: u64,
+}
+
+impl Pool {
+    /// The number of backends that have been up for at least this long.
+    fn up_for(&self, ms: u128) -> usize {
+        let up = self.backends.iter().filter(|backend| backend.state == "up");
+        up.filter(|backend| u128::from(backend.since_ms) >= ms).count()
+    }
+}
+
+/// Sends one series of requests. `hosts` are the web apps that must take part.
+///
+/// # Errors
+/// If the series is not valid.
+pub(super) async fn measure(
+    http: &Client,
+    home: &Url,
+    stats_url: &str,
+    hosts: &[String],
+) -> anyhow::Result<Vec<Shares>> {
+    let before = web_pool(http, stats_url).await?;
+    let healthy = before.up_for(0);
+    // The series is sent even if too few are up, because a web app with a half-open circuit needs a request to recover.
+    let expected = healthy.max(hosts.len());
+
+    // Nobody else requests this path, so it has its own rotation. Its "Page not found" does not depend on the store.
+    let unused_path = home.join(&format!("/chaos-{:016x}", rand::random::<u64>()))?;
+    let action = home.join(&format!("/names?ticket={:032x}", rand::random::<u128>()))?;
+    let mut pages: BTreeMap<String, u64> = hosts.iter().map(|host| (host.clone(), 0)).collect();
+    let mut forms = pages.clone();
+    let began = Instant::now();
+    for _ in 0..ROUNDS * expected {
+        count(http.get(unused_path.clone()), &mut pages).await?;
+        // An empty name stores nothing, and gets a page instead of a redirect.
+        count(http.post(action.clone()).form(&[("name", "")]), &mut forms).await?;
+    }
+    let elapsed_ms = began.elapsed().as_millis();
+
+    ensure!(
+        healthy == expected,
+        "only {healthy} of {expected} web apps are up"
+    );
+    let after = web_pool(http, stats_url).await?;
+    let stayed_up = after.up_for(elapsed_ms) == healthy && after.up_for(0) == healthy;
+    ensure!(
+        stayed_up && after.retries == before.retries,
+        "the health of a web app changed"
+    );
+
+    let others = after
+        .requests
+        .saturating_sub(before.requests + (2 * ROUNDS * healthy) as u64);
+    Ok(vec![
+        Shares {
+            requests: "pages".to_owned(),
+            served: pages,
+            other_turns: others.div_ceil(REQUESTS_PER_RESTART),
+        },
+        Shares {
+            requests: "forms".to_owned(),
+            served: forms,
+            other_turns: others,
+        },
+    ])
+}
+
+async fn count(request: RequestBuilder, served: &mut BTreeMap<String, u64>) -> anyhow::Result<()> {
+    let page = Page::navigate(request).await?;
+    let host = page
+        .host()
+        .with_context(|| format!("no web app answered: {}", page.describe()))?;
+    *served.entry(host.to_owned()).or_default() += 1;
+    Ok(())
+}
+
+async fn web_pool(http: &Client, stats_url: &str) -> anyhow::Result<Pool> {
+    let response = http.get(format!("{stats_url}/stats.json")).send().await?;
+    let statistics: Statistics = response.error_for_status()?.json().await?;
+    let mut pools = statistics.pools.into_iter();
+    pools
+        .find(|pool| pool.kind == "web" && pool.route.is_none())
+        .context("the balancer has no web apps")
+}

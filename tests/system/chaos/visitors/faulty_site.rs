@@ -1,0 +1,160 @@
+//! A proxy that takes the place of the site in a chaos run, and adds mistakes to the real balancer and web apps behind it.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use axum::body::{Body, Bytes};
+use axum::extract::State;
+use axum::response::{IntoResponse, Redirect, Response};
+use http::{StatusCode, header, request::Parts};
+use tokio::net::TcpListener;
+
+use crate::harness::{QUORATE, eventually, free_ports};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mistake {
+    /// The web app confirms a name first, and never gets to store it.
+    ConfirmsBeforeStoring,
+    /// The balancer sends all requests to the first web app.
+    PrefersOneInstance,
+    /// The loser of a contested name gets a confirmation too.
+    ConfirmsTakenName,
+    /// The confirmation has another timestamp than the entry.
+    ConfirmsWrongTime,
+    /// The events of the live list have no rows.
+    SendsEmptyEvents,
+    /// The health checks succeed, but the form does not open.
+    DeadForm,
+}
+
+struct Proxy {
+    mistakes: &'static [Mistake],
+    http: reqwest::Client,
+    upstream: String,
+}
+
+/// Returns a program for `--binary` that moves the balancer's HTTP port. The proxy then listens on the original one.
+pub(super) fn plant(dir: &Path, mistakes: &'static [Mistake]) -> PathBuf {
+    let balancer = format!("127.0.0.1:{}", free_ports(1));
+    let script = format!(
+        r#"#!/bin/bash
+echo "$@" >>"$0.log"
+arguments=("$@")
+for i in "${{!arguments[@]}}"; do
+    if [[ ${{arguments[i]}} == --listen-http ]]; then arguments[i + 1]={balancer}; fi
+done
+exec {} "${{arguments[@]}}"
+"#,
+        shlex::try_quote(QUORATE).unwrap()
+    );
+    let program = dir.join("quorate");
+    fs::write(&program, script).unwrap();
+    fs::set_permissions(&program, PermissionsExt::from_mode(0o755)).unwrap();
+
+    tokio::spawn(serve(program.with_extension("log"), balancer, mistakes));
+    program
+}
+
+async fn serve(commands: PathBuf, balancer: String, mistakes: &'static [Mistake]) {
+    let listener = TcpListener::bind(flag_value(&commands, "--listen-http").await)
+        .await
+        .unwrap();
+    let upstream = if mistakes.contains(&Mistake::PrefersOneInstance) {
+        flag_value(&commands, "--listen").await
+    } else {
+        balancer
+    };
+
+    let http = reqwest::Client::builder()
+        .no_proxy()
+        .redirect(reqwest::redirect::Policy::none());
+    let proxy = Proxy {
+        mistakes,
+        http: http.build().unwrap(),
+        upstream,
+    };
+    let router = axum::Router::new().fallback(respond).with_state(Arc::new(proxy));
+    axum::serve(listener, router).await.unwrap();
+}
+
+/// Waits until a server has been started with this flag.
+async fn flag_value(commands: &Path, flag: &str) -> String {
+    eventually(flag, || async {
+        let log = fs::read_to_string(commands).unwrap_or_default();
+        let value = log.split_whitespace().skip_while(|word| *word != flag).nth(1);
+        value.map(str::to_owned).ok_or(log)
+    })
+    .await
+}
+
+async fn respond(State(proxy): State<Arc<Proxy>>, request: Parts, body: Bytes) -> Response {
+    let response = proxy.respond(request, body).await;
+    response.unwrap_or_else(|error| (StatusCode::BAD_GATEWAY, error.to_string()).into_response())
+}
+
+impl Proxy {
+    async fn respond(&self, request: Parts, body: Bytes) -> reqwest::Result<Response> {
+        let path = request.uri.path();
+        let name = String::from_utf8_lossy(&body).replace("name=", "");
+        let confirmation = Redirect::to(&format!("/?registered={name}")).into_response();
+        if self.has(Mistake::DeadForm) && path == "/" {
+            return Ok((StatusCode::INTERNAL_SERVER_ERROR, "out of order").into_response());
+        }
+        if self.has(Mistake::ConfirmsBeforeStoring) && !name.is_empty() {
+            return Ok(confirmation);
+        }
+
+        let forwarded = self
+            .http
+            .request(request.method, format!("http://{}{}", self.upstream, request.uri));
+        let response = forwarded.headers(request.headers).body(body).send().await?;
+        let status = response.status();
+        if self.has(Mistake::ConfirmsTakenName) && status == StatusCode::CONFLICT {
+            return Ok(confirmation);
+        }
+
+        let mut headers = response.headers().clone();
+        headers.remove(header::CONTENT_LENGTH);
+        headers.remove(header::TRANSFER_ENCODING);
+        let body = if path == "/events" {
+            self.events(response)
+        } else {
+            self.page(response.text().await?)
+        };
+        Ok((status, headers, body).into_response())
+    }
+
+    fn page(&self, mut html: String) -> Body {
+        if self.has(Mistake::ConfirmsWrongTime) {
+            html = html.replace(
+                r#"registered: <time class="at" datetime="20"#,
+                r#"registered: <time class="at" datetime="19"#,
+            );
+        }
+        html.into()
+    }
+
+    fn events(&self, response: reqwest::Response) -> Body {
+        // A line that begins with a colon is a comment.
+        let field = if self.has(Mistake::SendsEmptyEvents) {
+            ":"
+        } else {
+            "data:"
+        };
+        Body::from_stream(futures::stream::try_unfold(
+            response,
+            move |mut response| async move {
+                let chunk = response.chunk().await?;
+                reqwest::Result::Ok(
+                    chunk.map(|chunk| (String::from_utf8_lossy(&chunk).replace("data:", field), response)),
+                )
+            },
+        ))
+    }
+
+    fn has(&self, mistake: Mistake) -> bool {
+        self.mistakes.contains(&mistake)
+    }
+}
