@@ -2,6 +2,7 @@
 //!
 //! Ctrl-C in the terminal reaches only the demo, which then stops its children in order.
 
+use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::sync::Arc;
@@ -151,12 +152,15 @@ impl Supervisor {
             if started.elapsed() >= HEALTHY_AFTER {
                 pause = BACKOFF_MIN;
             }
+            if let End::Died(death) = &died {
+                pause = pause_after_signal(self.spec.role, death.status).unwrap_or(pause);
+            }
             self.report(died.into_event(pause)).await;
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
                 () = stopping(&mut self.stop, Stop::Politely) => return,
             }
-            pause = (pause * 2).min(BACKOFF_MAX);
+            pause = (pause * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
         }
     }
 
@@ -263,6 +267,17 @@ impl Supervisor {
                 what,
             })
             .await;
+    }
+}
+
+/// The pause before restarting a balancer or web app that somebody has stopped or killed. It does not grow, because the server has
+/// not crashed. The site is closed without the balancer, so that one returns from a graceful stop at once.
+fn pause_after_signal(role: Role, status: ExitStatus) -> Option<Duration> {
+    let was_killed = status.signal() == Some(Signal::KILL.as_raw());
+    match role {
+        Role::Balancer if status.success() => Some(Duration::ZERO),
+        Role::Balancer | Role::Web if status.success() || was_killed => Some(BACKOFF_MIN),
+        _ => None,
     }
 }
 

@@ -390,7 +390,7 @@ impl Demo {
         }
     }
 
-    /// Removes the member that `quorate chaos` had added when the demo was last stopped, if there is one.
+    /// Removes the members that `quorate chaos` had added when the demo was last stopped, if there are any.
     async fn remove_guests(&self) {
         let url = |node: &plan::NodePorts| plan::store_url(node.client, None);
         let urls: Vec<String> = self.ports.nodes.iter().map(url).collect();
@@ -459,8 +459,9 @@ impl Demo {
             EventKind::Died { death, .. } => {
                 child.pid = None;
                 child.ready &= announced;
-                // If the process was killed by a signal, its log does not explain why.
-                if death.status.code().is_some() {
+                let was_stopped = death.status.success() && child.spec.role != Role::Node;
+                // If the process was killed or stopped by a signal, its log does not explain why.
+                if death.status.code().is_some() && !was_stopped {
                     report::log_tail(&self.data.log_path(&child.spec.name), death.log_from);
                 }
                 !death.was_ready

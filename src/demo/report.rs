@@ -44,6 +44,9 @@ pub(crate) fn event(name: &str, pid: Option<u32>, what: &EventKind, announced: b
             outln!("{name}{process} is ready after {}.", seconds(*after))
         }
         EventKind::Ready { after } => outln!("  {name:<10} ready after {}", seconds(*after)),
+        EventKind::Died { again_in, .. } if again_in.is_zero() => {
+            outln!("{name}{process} was stopped; restarting it.");
+        }
         EventKind::Died { death, again_in } => {
             outln!(
                 "{name}{process} died: {}; restarting it in {}.",
