@@ -235,7 +235,10 @@ fn parse_own(arguments: &[OsString], warnings: &mut Vec<String>) -> OwnCommand {
     // A node needs its name as it is written, to find the directory that a release before 0.1.2 has named after it.
     let is_setting = |arg: &Arg| !(is_node && arg.get_id() == "name");
     // Parses with all commands, so that the help contains the client's. Only ours can get here.
-    let matches = match settings::matches(whole(), &arguments, is_setting, &mut |warning| {
+    let parser = whole();
+    #[cfg(feature = "demo")]
+    let parser = with_fault_help(parser, &arguments);
+    let matches = match settings::matches(parser, &arguments, is_setting, &mut |warning| {
         warnings.push(warning)
     }) {
         Ok(matches) => matches,
@@ -248,6 +251,17 @@ fn parse_own(arguments: &[OsString], warnings: &mut Vec<String>) -> OwnCommand {
     match <Own as clap::FromArgMatches>::from_arg_matches(&matches) {
         Ok(own) => own.command,
         Err(error) => usage::exit(&command(), &error),
+    }
+}
+
+/// Makes `quorate chaos FAULT --help` describe that fault.
+#[cfg(feature = "demo")]
+fn with_fault_help(parser: Command, arguments: &[OsString]) -> Command {
+    match arguments {
+        [_, command, rest @ ..] if command == "chaos" => parser.mut_subcommand("chaos", |chaos| {
+            quorate_chaos::internals::with_fault_help(chaos, rest)
+        }),
+        _ => parser,
     }
 }
 

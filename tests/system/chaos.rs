@@ -1,10 +1,12 @@
 //! Short runs of `quorate chaos` on real processes. The same command with more rounds gives a longer test.
 
+mod frontend;
 mod outages;
 mod power_cut;
 mod restore_disks;
 mod runbooks;
 mod scripts;
+mod visitors;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

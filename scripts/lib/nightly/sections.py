@@ -199,6 +199,15 @@ def _chaos(context: Context) -> Iterator[Step]:
         yield Step(f"{index}-{script}", [f"scripts/chaos/{script}", *options, *_out(context, str(index))], _workers(context, index))
 
 
+def _frontend(context: Context) -> list[Step]:
+    faults = ["kill-webapp", "pause-webapp", "add-webapp", "remove-webapp", "kill-balancer", "restart-balancer"]
+    steps = []
+    for index, name in enumerate(_shuffled(context, faults)):
+        options = ["--rounds", "3", "--seed", str(context.seed(name)), *_out(context, name)]
+        steps.append(Step(name, [f"scripts/chaos/{name}", *options], _workers(context, index)))
+    return steps
+
+
 def _power_cuts(context: Context) -> Iterator[Step]:
     cuts = 9
     for index in count():
@@ -246,9 +255,10 @@ SECTIONS = [
     Section("etcd", "new sequences of requests, compared with etcd", 2, "sequences", _etcd, ["scripts/oracle", "3.5"]),
     Section("upgrade", "rolling upgrades from the latest release", 2, "upgrades", _upgrade, BUILD_EARLIER),
     Section("chaos", "random faults on real processes, and the loss of a cluster", 3, "runs", _chaos),
+    Section("frontend", "each fault of the balancer and the web apps", 1, "faults", _frontend),
     Section("power-cuts", "power cuts on ext4", 2, "cuts", _power_cuts),
     Section("disk", "failed file operations and damaged files", 5, "cases", _disk),
-    _simulation("sim", "random faults", 4, "--seconds", "60"),
+    _simulation("sim", "random faults", 3, "--seconds", "60"),
     _simulation("sim-busy", "a busy machine", 2, "--busy", "--seconds", "60"),
     _simulation("sim-damage", "damaged stores", 2, "--damage", "--seconds", "60"),
     _simulation("sim-operators", "undo, revert and import", 2, "--operators", "--seconds", "60"),

@@ -1,12 +1,13 @@
-//! Which program `scripts/chaos/run` chooses, in a tree whose builds only print their names.
+//! Which program `scripts/chaos/run` chooses, in a tree whose builds only print their names, and the help of the scripts.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::harness::Execute;
+use crate::harness::{Execute, QUORATE};
 
 const SOURCE: &str = "crates/chaos/src/lib.rs";
 
@@ -77,4 +78,36 @@ fn the_scripts_use_a_current_build_or_the_one_that_is_named() {
     chooses("new", &[]);
     write(&root.join("scripts/build"), "#!/bin/sh\nexit 1", 1);
     assert_eq!(run(&[]).status.code(), Some(2));
+}
+
+#[test]
+fn the_help_of_each_script_describes_its_own_fault() {
+    let mut descriptions = BTreeSet::new();
+    for entry in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/chaos")).unwrap() {
+        let script = entry.unwrap().path();
+        let name = script.file_name().unwrap().to_str().unwrap();
+        let is_wrapper = name != "run" && fs::read_to_string(&script).unwrap().starts_with("#!/bin/sh");
+        if !is_wrapper {
+            continue;
+        }
+
+        let help = Command::new(&script)
+            .arg("--help")
+            .env("QUORATE_BINARY", QUORATE)
+            .run()
+            .text();
+        assert!(
+            help.contains(&format!("quorate chaos {name} [OPTIONS]")),
+            "{help}"
+        );
+        assert_eq!(help.contains("--spinning"), name == "busy", "{help}");
+        assert!(
+            descriptions.insert(help.lines().next().unwrap().to_owned()),
+            "{help}"
+        );
+    }
+    assert!(
+        descriptions.contains("Kill a web app with SIGKILL, and restart it"),
+        "{descriptions:?}"
+    );
 }

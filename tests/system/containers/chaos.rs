@@ -1,4 +1,4 @@
-//! `quorate chaos --compose` removes only what it has added.
+//! `quorate chaos --compose` removes only what it has added, and includes the balancer and the web apps.
 
 use std::path::Path;
 
@@ -50,9 +50,8 @@ async fn chaos_keeps_the_members_even_if_one_is_stopped() {
     let nodes = project.nodes();
     let names = sorted_names(&nodes);
     let containers = project.containers("kv-node");
-    for fault in ["add-node", "remove-node"] {
-        chaos(&project, fault, 0, "PASSED");
-    }
+    chaos(&project, "add-node", 0, "3 voters, then 5, then 3");
+    chaos(&project, "remove-node", 0, "PASSED");
     docker(&["kill", &containers[0]]);
     docker(&["wait", &containers[0]]);
     chaos(&project, "add-node", 2, "run `docker start ");
@@ -61,4 +60,26 @@ async fn chaos_keeps_the_members_even_if_one_is_stopped() {
     docker(&["rm", &containers[0]]);
     chaos(&project, "add-node", 2, "is not among the running nodes");
     project.voters_are_named(&nodes, &names).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn chaos_keeps_the_web_apps_and_never_passes_without_them() {
+    let Some(project) = Project::up(Compose::Current, "", "Dockerfile", &["quorate"]) else {
+        return;
+    };
+    project.healthy("kv-node", 3).await;
+    let web_apps = project.containers("webapp");
+
+    for fault in ["kill-webapp", "pause-webapp", "add-webapp", "remove-webapp"] {
+        chaos(&project, fault, 0, "PASSED");
+    }
+    for fault in ["kill-balancer", "restart-balancer"] {
+        chaos(&project, fault, 0, "site closed for ");
+    }
+    assert_eq!(project.containers("webapp"), web_apps);
+
+    docker(&["rm", "-f", &web_apps[0], &web_apps[1]]);
+    chaos(&project, "kill-leader", 2, "no webapp is running");
+    docker(&["stop", &project.containers("loadbalancer")[0]]);
+    chaos(&project, "kill-leader", 2, "run `docker start ");
 }

@@ -18,9 +18,9 @@ struct Host {
 }
 
 impl Host {
-    async fn start() -> Host {
+    async fn start(args: &[&str]) -> Host {
         let dir = tempfile::tempdir().unwrap();
-        let mut demo = Demo::start(dir.path(), free_ports(PORTS), &["--no-web-apps"]);
+        let mut demo = Demo::start(dir.path(), free_ports(PORTS), args);
         demo.ready().await;
         let mut config = Config::new([format!("127.0.0.1:{}", demo.base_port + 10)]);
         config.request_timeout = DEADLINE;
@@ -66,6 +66,23 @@ impl Host {
         .await;
     }
 
+    /// Waits until the web app with this name runs, and returns its process ID.
+    async fn web_app(&self, name: &str) -> u32 {
+        eventually("the web app", || async {
+            let mut processes = self.processes().into_iter();
+            let found = processes.find(|pid| {
+                let arguments = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+                arguments.split('\0').any(|argument| argument == name)
+            });
+            found.ok_or(format!("{name} is not running"))
+        })
+        .await
+    }
+
+    fn processes(&self) -> Vec<u32> {
+        super::children_of(self.dir.path(), self.demo.base_port)
+    }
+
     async fn stop(&mut self) {
         self.demo.signal(Signal::INT);
         assert!(self.demo.ended().await.success());
@@ -83,10 +100,11 @@ async fn ends(run: Child, code: i32, words: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn chaos_keeps_the_members_and_keys_of_a_demo() {
-    let mut host = Host::start().await;
+    let mut host = Host::start(&["--no-web-apps"]).await;
     let before = host.members().await;
     put(&host.client, "chaos/theory", "").await.unwrap();
-    ends(host.chaos("add-node", "1"), 0, "PASSED").await;
+    ends(host.chaos("add-node", "1"), 0, "3 voters, then 5, then 3").await;
+    ends(host.chaos("kill-webapp", "1"), 2, "the cluster has no web apps").await;
     ends(host.chaos("remove-node", "2"), 0, "made the leader").await;
     assert_eq!(host.members().await, before);
     let all = RangeRequest {
@@ -113,7 +131,7 @@ async fn chaos_keeps_the_members_and_keys_of_a_demo() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_guest_stays_after_an_interruption() {
-    let mut host = Host::start().await;
+    let mut host = Host::start(&["--no-web-apps"]).await;
     let before = host.members().await;
 
     let run = host.chaos("remove-node", "100");
@@ -122,15 +140,15 @@ async fn no_guest_stays_after_an_interruption() {
     ends(run, 0, "PASSED").await;
     assert_eq!(host.members().await, before);
 
-    let mut run = host.chaos("remove-node", "100");
-    host.has_voters(4).await;
+    let mut run = host.chaos("add-node", "100");
+    host.has_voters(5).await;
     run.kill().await.unwrap();
     host.has_voters(3).await;
     assert_eq!(host.members().await, before);
 
-    // Frozen, the run cannot remove its guest before the demo has stopped.
-    let run = host.chaos("remove-node", "100");
-    host.has_voters(4).await;
+    // Frozen, the run cannot remove its guests before the demo has stopped.
+    let run = host.chaos("add-node", "100");
+    host.has_voters(5).await;
     kill(run.id().unwrap(), Signal::STOP);
     host.stop().await;
     kill(run.id().unwrap(), Signal::CONT);
@@ -139,5 +157,31 @@ async fn no_guest_stays_after_an_interruption() {
     host.demo = Demo::start(host.dir.path(), host.demo.base_port, &["--no-web-apps"]);
     host.demo.ready().await;
     assert_eq!(host.members().await, before);
+    host.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn chaos_includes_the_balancer_and_the_web_apps_of_a_demo() {
+    let mut host = Host::start(&[]).await;
+    ends(host.chaos("restart-balancer", "1"), 0, "site closed for ").await;
+    host.demo.line(&["balancer", "was stopped; restarting it."]).await;
+
+    let run = host.chaos("add-webapp", "100");
+    let added = host.web_app("web-added").await;
+    kill(run.id().unwrap(), Signal::INT);
+    ends(run, 0, "PASSED").await;
+    assert!(!host.processes().contains(&added));
+
+    // Frozen, the demo cannot restart its web app.
+    host.demo.signal(Signal::STOP);
+    let killed = host.web_app("web2").await;
+    kill(killed, Signal::KILL);
+    eventually("the end of web2", || async {
+        let is_gone = !host.processes().contains(&killed);
+        is_gone.then_some(()).ok_or("it still runs".to_owned())
+    })
+    .await;
+    ends(host.chaos("kill-leader", "1"), 2, "web2 is not running").await;
+    host.demo.signal(Signal::CONT);
     host.stop().await;
 }

@@ -1,4 +1,4 @@
-//! Starts balancers and web apps as children of this process, with the flags that `docker-compose.yml` gives them.
+//! Starts balancers and web apps as children of this process, connected as in `docker-compose.yml`.
 
 use std::path::PathBuf;
 
@@ -44,6 +44,8 @@ impl Launcher {
             ["--listen-stats", &stats],
             ["--seed", seeds],
             ["--web-service", "webapp"],
+            // As in the demo: all processes share one machine, and a node that is only busy must not count as frozen.
+            ["--check-timeout", "1s"],
         ];
         let server = self.start("balancer", "balancer", &flags)?;
 
