@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use http::{
     HeaderMap, HeaderValue, Response, StatusCode,
-    header::{CONTENT_TYPE, RETRY_AFTER},
+    header::{ACCEPT, CONTENT_TYPE, RETRY_AFTER},
 };
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::combinators::UnsyncBoxBody;
@@ -22,12 +22,16 @@ pub(crate) type AnyBody = UnsyncBoxBody<Bytes, BoxError>;
 const RESOURCE_EXHAUSTED: &str = "8";
 const TOO_MANY_REQUESTS: &str =
     "quorate: too many concurrent requests from this address: close some, such as unused watches";
+const TOO_MANY_REQUESTS_PAGE: &str = "<!doctype html>\n<html lang=\"en\"><title>Too many requests</title>\
+    <h1>Too many requests</h1><p>Too many requests from your address are in progress. Nothing was changed.</p>\
+    <p>Close pages that you no longer need, and reload this one to try again.</p></html>\n";
 
 /// The response to clients above the limit for connections, whatever their protocol.
 pub(crate) const TOO_MANY_CONNECTIONS: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\n\
-    connection: close\r\ncontent-length: 66\r\n\r\n\
-    {\"error\":\"too many connections\",\"code\":8,\"outcome\":\"not_executed\"}";
+    connection: close\r\nretry-after: 1\r\ncontent-length: 132\r\n\r\n\
+    {\"error\":\"too many connections\",\"message\":\"too many connections; try again or reload in a moment\",\
+    \"code\":8,\"outcome\":\"not_executed\"}";
 
 /// The body of a response. The request counts as in progress until the body is dropped.
 #[derive(Debug)]
@@ -53,12 +57,20 @@ pub(crate) fn too_many_requests(headers: &HeaderMap) -> Response<Answer> {
     let is_grpc = headers
         .get(CONTENT_TYPE)
         .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
+    let accepted = headers.get(ACCEPT).and_then(|value| value.to_str().ok());
+    let is_browser = accepted.is_some_and(|types| types.starts_with("text/html,application/xhtml"));
+
     let mut response = Response::new(Answer::Own(None));
     let headers = response.headers_mut();
     if is_grpc {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         headers.insert("grpc-status", HeaderValue::from_static(RESOURCE_EXHAUSTED));
         headers.insert("grpc-message", HeaderValue::from_static(TOO_MANY_REQUESTS));
+    } else if is_browser {
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
+        headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
+        *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
+        *response.body_mut() = Answer::Own(Some(TOO_MANY_REQUESTS_PAGE.into()));
     } else {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
@@ -102,6 +114,21 @@ impl Body for Answer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_browsers_get_a_page_for_too_many_requests() {
+        for (accepted, expected) in [
+            (
+                "text/html,application/xhtml+xml,*/*;q=0.8",
+                "text/html; charset=utf-8",
+            ),
+            // The default of Java's HttpURLConnection.
+            ("text/html, image/gif, image/jpeg, */*; q=.2", "application/json"),
+        ] {
+            let headers = HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(accepted))]);
+            assert_eq!(too_many_requests(&headers).headers()[CONTENT_TYPE], expected);
+        }
+    }
 
     #[test]
     fn answer_states_its_length() {

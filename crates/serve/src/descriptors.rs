@@ -4,6 +4,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// `OPEN_MAX` of macOS. It reports an infinite maximum, but may refuse a limit above this one, which would leave its default of 256.
 const APPLE_OPEN_MAX: u64 = 10_240;
+/// Ordinary use can exhaust a connection limit below this one.
+const FEW_CONNECTIONS: usize = 512;
 
 /// Raises this process's limit on open files to the maximum that the system allows, and returns it.
 pub fn raise_open_files() -> usize {
@@ -23,4 +25,49 @@ pub fn raise_open_files() -> usize {
     allowed.map_or(usize::MAX, |allowed| {
         usize::try_from(allowed).unwrap_or(usize::MAX)
     })
+}
+
+/// How a server divides its open files between clients and its own work.
+#[derive(Clone, Copy, Debug)]
+pub struct FileBudget {
+    /// The connections to accept if there are enough files.
+    pub connections_max: usize,
+    /// The files needed for each allowed connection.
+    pub per_connection: usize,
+    /// The files that clients must not use up.
+    pub reserved: usize,
+}
+
+impl FileBudget {
+    /// The connections that a process with `files_max` files can accept. Logs a warning if they are few.
+    #[must_use]
+    pub fn connection_limit(self, files_max: usize) -> usize {
+        let possible = files_max.saturating_sub(self.reserved) / self.per_connection;
+        let connections = possible.min(self.connections_max).max(1);
+
+        if connections < self.connections_max.min(FEW_CONNECTIONS) {
+            tracing::warn!(
+                files_max,
+                connections,
+                "the limit on open files allows few client connections; raise it with `ulimit -Hn` or LimitNOFILE"
+            );
+        }
+        connections
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_leave_the_reserved_files_free() {
+        let budget = FileBudget {
+            connections_max: 1000,
+            per_connection: 2,
+            reserved: 24,
+        };
+        let limits = [16, 1024, usize::MAX].map(|files| budget.connection_limit(files));
+        assert_eq!(limits, [1, 500, 1000]);
+    }
 }

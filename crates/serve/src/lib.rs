@@ -15,6 +15,7 @@
 
 mod answer;
 mod authority;
+mod bind;
 mod clients;
 mod descriptors;
 mod fair_pool;
@@ -22,6 +23,7 @@ mod linger;
 mod listener;
 mod outbox;
 mod sending;
+mod shutdown;
 mod sniff;
 mod startup_gate;
 mod upgrade;
@@ -75,7 +77,13 @@ pub use upgrade::Upgrade;
 /// For the other crates of Quorate. It changes without notice.
 #[doc(hidden)]
 pub mod internals {
-    pub use crate::{clients::set_startup_gate, startup_gate::StartupGate};
+    pub use crate::{
+        bind::{bind, bind_host, bind_ipv6_only},
+        clients::set_startup_gate,
+        descriptors::FileBudget,
+        shutdown::shutdown_deadline,
+        startup_gate::StartupGate,
+    };
 }
 
 /// Maximum size of the head of an HTTP/1.1 request.
@@ -215,7 +223,14 @@ impl Port {
                             .connection(stream, address, connection, connect.clone());
                         connections.spawn(contained(served));
                     }
-                    None => turn_away(stream).await,
+                    None => {
+                        // Only some rejections are logged, because clients retry quickly.
+                        let rejected = self.clients.connections_refused();
+                        if rejected == 1 || rejected.is_multiple_of(1000) {
+                            tracing::warn!(client = %address, rejected, "rejected a client: too many connections");
+                        }
+                        turn_away(stream).await;
+                    }
                 }
             }
             drop(listener);

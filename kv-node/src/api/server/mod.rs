@@ -30,9 +30,9 @@ use std::{
 use axum::response::Response;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, header::CONTENT_TYPE};
 use hyper::body::Incoming;
+use kv_serve::internals::{FileBudget, bind_host, bind_ipv6_only};
 use kv_serve::{Clients, Listener, LocalListener, Place, Port, Room, Sender, Timing, client_of};
 use kv_tls::ServerTls;
-use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tower::Service;
@@ -48,8 +48,6 @@ pub(crate) use unread::NextMessage;
 use unread::Unread;
 pub(crate) use websocket::SocketCall;
 
-/// Connections the kernel holds until they are accepted.
-const BACKLOG: u32 = 1024;
 /// How long clients' requests in progress may continue after shutdown has begun.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -92,10 +90,13 @@ impl Bounds {
     /// Limits for untrusted clients. The process can open `files_max` files.
     #[must_use]
     pub(crate) fn for_clients(files_max: usize) -> Bounds {
-        let reserved = OWN_FILES + MEMBER_CONNECTIONS_MAX + PROBE_CONNECTIONS_MAX;
-        let files = files_max.saturating_sub(reserved);
+        let budget = FileBudget {
+            connections_max: CONNECTIONS_MAX,
+            per_connection: 1,
+            reserved: OWN_FILES + MEMBER_CONNECTIONS_MAX + PROBE_CONNECTIONS_MAX,
+        };
         Bounds {
-            clients: Clients::new(files.clamp(1, CONNECTIONS_MAX), REQUESTS_MAX),
+            clients: Clients::new(budget.connection_limit(files_max), REQUESTS_MAX),
             window_bytes: WINDOW_BYTES,
             memory: Room::new(memory::for_messages(), STALL_TIMEOUT),
             traffic: |_| Some(Traffic::get()),
@@ -169,25 +170,8 @@ pub(crate) async fn listen(place: &Listen, flag: &'static str) -> Result<Vec<Lis
         let listener = LocalListener::bind(Path::new(&place.address)).await;
         return Ok(vec![Listener::Unix(listener.map_err(failed)?)]);
     }
-    let addresses: Vec<SocketAddr> = tokio::net::lookup_host(&place.address)
-        .await
-        .map_err(failed)?
-        .collect();
-    // "localhost" is 127.0.0.1 and ::1; a machine without IPv6 has only the first.
-    let (v4, v6): (Vec<_>, Vec<_>) = addresses.into_iter().partition(SocketAddr::is_ipv4);
-    let mut listeners = v4
-        .iter()
-        .map(|address| bind(*address))
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(failed)?;
-    for address in v6 {
-        match bind(address) {
-            Ok(listener) => listeners.push(listener),
-            Err(error) if listeners.is_empty() => return Err(failed(error)),
-            Err(error) => tracing::debug!(%address, %error, "not listening"),
-        }
-    }
-    Ok(listeners.into_iter().map(Listener::Tcp).collect())
+    let listeners = bind_host(&place.address).await.map_err(failed)?;
+    Ok(listeners.into_iter().map(Listener::from).collect())
 }
 
 /// As in etcd, `0.0.0.0` means all addresses, including those of IPv6. They get a socket of their own, so that clients of IPv4 keep
@@ -201,32 +185,14 @@ pub(crate) fn ipv6_beside(listener: &Listener, flag: &'static str) -> Option<Lis
         .ok()
         .filter(|address| address.ip() == Ipv4Addr::UNSPECIFIED)?;
     let address = SocketAddr::from((Ipv6Addr::UNSPECIFIED, ipv4.port()));
-    let bound = TcpSocket::new_v6().and_then(|socket| {
-        socket2::SockRef::from(&socket).set_only_v6(true)?;
-        listen_at(socket, address)
-    });
+    let bound = bind_ipv6_only(address);
     match &bound {
         Ok(_) => tracing::info!("{flag}: {ipv4} also accepts IPv6, at {address}; --ipv4-only prevents that"),
         Err(error) => {
             tracing::info!("{flag}: {ipv4} accepts only IPv4, because {address} cannot be used: {error}")
         }
     }
-    bound.ok().map(Listener::Tcp)
-}
-
-fn bind(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv4() {
-        TcpSocket::new_v4()
-    } else {
-        TcpSocket::new_v6()
-    }?;
-    listen_at(socket, address)
-}
-
-fn listen_at(socket: TcpSocket, address: SocketAddr) -> io::Result<TcpListener> {
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    socket.listen(BACKLOG)
+    bound.ok().map(Listener::from)
 }
 
 /// The protocol of a port; `None` if it uses TLS and there is no certificate.
