@@ -8,6 +8,7 @@ use http::{Response, StatusCode};
 
 use crate::backend::Kind;
 use crate::body::ProxyBody;
+use crate::error_page::{self, Advice};
 use crate::grpc_status::{UNKNOWN_OUTCOME, add_status};
 use crate::headers::{EVENT_STREAM, accepts_html, is_grpc};
 
@@ -206,19 +207,42 @@ impl ProxyError {
 #[must_use]
 pub(crate) fn answer(error: ProxyError, kind: Kind, style: Style) -> Response<ProxyBody> {
     let row = error.row(kind);
-    let mut response = match style {
+    match style {
         Style::Grpc => {
             let mut response = Response::new(ProxyBody::own(""));
             response
                 .headers_mut()
                 .insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
             add_status(response.headers_mut(), row.grpc, row.text);
-            return response;
+            response
         }
-        Style::Json => own(row.http, "application/json", json(&row)),
-        Style::Html => own(row.http, "text/html; charset=utf-8", page(&row)),
+        Style::Json => http_error(row.http, "application/json", json(&row)),
+        Style::Html => answer_with_page(error, kind, &default_advice(&row)),
+    }
+}
+
+/// Like [`answer`], for a browser.
+#[must_use]
+pub(crate) fn answer_with_page(error: ProxyError, kind: Kind, advice: &Advice) -> Response<ProxyBody> {
+    let row = error.row(kind);
+    let reason = match advice {
+        // An earlier attempt of the visitor may have been executed, even if this one was not.
+        Advice::Resend(_) => "no web app has confirmed the request",
+        _ => row.text,
     };
-    if row.http == StatusCode::SERVICE_UNAVAILABLE {
+
+    let page = error_page::render(row.http, reason, advice);
+    let mut response = http_error(row.http, "text/html; charset=utf-8", page);
+    response.headers_mut().insert(
+        CONTENT_SECURITY_POLICY,
+        HeaderValue::from_static(error_page::POLICY),
+    );
+    response
+}
+
+fn http_error(status: StatusCode, content_type: &'static str, body: String) -> Response<ProxyBody> {
+    let mut response = own(status, content_type, body);
+    if status == StatusCode::SERVICE_UNAVAILABLE {
         response
             .headers_mut()
             .insert(RETRY_AFTER, HeaderValue::from_static("1"));
@@ -262,28 +286,14 @@ pub(crate) fn own(status: StatusCode, content_type: &'static str, body: String) 
     response
 }
 
-fn page(row: &Row) -> String {
-    let title = match row.http {
-        StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => "No response",
-        StatusCode::SERVICE_UNAVAILABLE => "Temporarily unavailable",
-        StatusCode::NOT_FOUND => "Not found",
-        StatusCode::BAD_REQUEST => "Invalid request",
-        _ => "Not supported",
-    };
-    let advice = if row.outcome == "unknown" {
-        "Check whether it took effect before you try again."
+fn default_advice(row: &Row) -> Advice {
+    if row.outcome == "unknown" {
+        Advice::CheckOutcome
     } else if matches!(row.http, StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST) {
-        "Check the address."
+        Advice::CheckAddress
     } else {
-        "It is safe to try again."
-    };
-    let code = row.http.as_u16();
-    let text = row.text;
-    format!(
-        "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
-         <meta name=\"viewport\" content=\"width=device-width\"><title>{title}</title></head>\n\
-         <body><h1>{title}</h1><p>{code}: {text}.</p><p>{advice}</p></body></html>\n"
-    )
+        Advice::Reload
+    }
 }
 
 #[cfg(test)]

@@ -65,6 +65,8 @@ pub(crate) struct LastCheck {
     pub latency: Duration,
     /// When it ended.
     pub at: Instant,
+    /// Whether the response declared that slow requests never delay health checks.
+    pub is_concurrent: bool,
 }
 
 /// What speaks against a backend if none is usable. The least suspect ones get the requests: checks that fail everywhere must
@@ -108,6 +110,8 @@ pub(crate) struct Backend {
     has_failed: AtomicBool,
     /// Whether its last check timed out.
     is_silent: AtomicBool,
+    /// What the last successful check declared, see [`Backend::is_concurrent`].
+    is_concurrent: AtomicBool,
     /// Notified at each check that times out while it is down.
     frozen: Arc<Notify>,
     name: Mutex<Option<String>>,
@@ -138,6 +142,7 @@ impl Backend {
             usable_at_ms: AtomicU64::new(NEVER),
             has_failed: AtomicBool::new(false),
             is_silent: AtomicBool::new(false),
+            is_concurrent: AtomicBool::new(false),
             frozen: Arc::default(),
             name: Mutex::new(None),
             announcement: Mutex::new(None),
@@ -205,6 +210,12 @@ impl Backend {
     /// Records whether its last check timed out.
     pub(crate) fn set_silent(&self, is_silent: bool) {
         self.is_silent.store(is_silent, Relaxed);
+    }
+
+    /// Whether it answers health checks during slow requests. Only then do missed checks show that it is frozen. A
+    /// server with one worker may just be busy, and moving its request would block the next one too.
+    pub(crate) fn is_concurrent(&self) -> bool {
+        self.kind == Kind::Node || self.is_concurrent.load(Relaxed)
     }
 
     /// Resolves once it is down and does not answer checks at all.
@@ -292,14 +303,16 @@ impl Backend {
     /// Records a health check. Returns whether it changed the state.
     pub(crate) fn checked(&self, check: LastCheck) -> bool {
         self.counters.checks.fetch_add(1, Relaxed);
-        if !check.good {
+        if check.good {
+            self.is_concurrent.store(check.is_concurrent, Relaxed);
+        } else {
             self.counters.checks_failed.fetch_add(1, Relaxed);
         }
         let good = check.good;
         let text = check.text.clone();
         *self.last_check.lock() = Some(check);
         let changed = self.judge(|health, now| health.checked(good, now));
-        if self.is_silent.load(Relaxed) && self.state().0 == State::Down {
+        if self.is_silent.load(Relaxed) && self.health.lock().fails_checks() {
             self.frozen.notify_waiters();
         }
         if changed {
@@ -317,9 +330,14 @@ impl Backend {
         }
     }
 
+    /// Counts a failed request in the statistics, without an effect on its health.
+    pub(crate) fn count_error(&self) {
+        self.counters.errors.fetch_add(1, Relaxed);
+    }
+
     /// Records a failed request.
     pub(crate) fn failed(&self, failure: FailureKind, why: &dyn std::fmt::Display) {
-        self.counters.errors.fetch_add(1, Relaxed);
+        self.count_error();
         let changed = self.judge(|health, now| health.failed(failure, now));
         // Set the flag last: otherwise a response that arrives in between could clear it.
         self.has_failed.store(true, Relaxed);

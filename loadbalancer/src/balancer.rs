@@ -4,20 +4,22 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use http::Request;
 use hyper::body::Incoming;
 use kv_client::LoginError;
-use kv_serve::{Clients, Port, Security, Sender, Timing};
+use kv_serve::internals::FileBudget;
+use kv_serve::{Clients, Port, Security, Timing};
 use kv_tls::{ServerTls, TlsError};
 use tokio::net::TcpListener;
-use tokio::task::JoinHandle;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::backend::Kind;
 use crate::config::Settings;
+use crate::listener::ProxyListener;
 use crate::pool::Pool;
 use crate::proxy::Proxy;
 use crate::redirect::to_https;
@@ -26,11 +28,11 @@ use crate::routes::Routes;
 use crate::search::Search;
 use crate::service_health::ServiceHealth;
 use crate::stats::{Stats, StatsPool};
-use crate::visitor::Visitor;
 
-/// Open files reserved per client connection allowed on a listener: there are three listeners, and each client
-/// connection can need another one to a backend.
-const FILES_PER_CONNECTION: usize = 6;
+/// Open files reserved for logs, health checks and the balancer's own connections to the store.
+const OWN_FILES: usize = 32;
+/// The least time for calls to the store on shutdown, even if web requests have used up the drain timeout.
+const STORE_DRAIN_MIN: Duration = Duration::from_secs(1);
 /// How much of a request body a client can send before the balancer has forwarded it.
 const WINDOW_BYTES: u32 = 64 << 10;
 
@@ -83,10 +85,11 @@ fn bind_reason(error: &io::Error) -> String {
 pub struct Balancer {
     stats: Arc<Stats>,
     stats_addr: SocketAddr,
-    /// Stops the client listeners.
-    stop_clients: CancellationToken,
-    /// One task per client listener. It returns whether all requests finished.
-    clients: Vec<JoinHandle<bool>>,
+    /// Makes `/readyz` fail.
+    draining: CancellationToken,
+    drain_timeout: Duration,
+    nodes: Option<ProxyListener>,
+    web: Option<ProxyListener>,
     /// Stops discovery, health checks and the stats listener, after the clients have disconnected.
     stop: CancellationToken,
     tasks: TaskTracker,
@@ -101,31 +104,31 @@ impl Settings {
         let mut bound = Vec::new();
         for (kind, pool) in [(Kind::Node, &self.nodes), (Kind::Web, &self.web)] {
             if let Some(pool) = pool {
-                let (listener, addr) = bind(pool.flag, pool.listen).await?;
+                let (listener, addr) = bind(pool.flag, pool.listen)?;
                 bound.push((kind, pool.clone(), listener, addr));
             }
         }
-        let (stats_listener, stats_addr) = bind("--listen-stats", self.stats).await?;
+        let (stats_listener, stats_addr) = bind("--listen-stats", self.stats)?;
         let mut own: Vec<SocketAddr> = bound.iter().map(|(.., addr)| *addr).chain([stats_addr]).collect();
         let redirect = match self.redirect {
-            Some(redirect) => Some((
-                bind("--redirect-http", redirect.listen).await?,
-                redirect.https_port,
-            )),
+            Some(redirect) => Some((bind("--redirect-http", redirect.listen)?, redirect.https_port)),
             None => None,
         };
         own.extend(redirect.iter().map(|((_, addr), _)| *addr));
 
-        let stop_clients = CancellationToken::new();
-        let stop = CancellationToken::new();
-        let search = Search {
-            settings: Arc::new(self),
-            own,
-            resolver,
-            tasks: TaskTracker::new(),
+        let budget = FileBudget {
+            connections_max: self.listener.connections_max,
+            // Each listener has this limit, and each client of a proxy can need a connection to a backend.
+            per_connection: own.len() + bound.len(),
+            reserved: OWN_FILES,
         };
-        let port = |tls: Option<ServerTls>| port(&search.settings, tls, &stop_clients);
-        let mut clients = Vec::new();
+        let connections_max = budget.connection_limit(kv_serve::raise_open_files());
+
+        let draining = CancellationToken::new();
+        let stop = CancellationToken::new();
+        let search = Search::new(self, own, resolver);
+        let port = |tls: Option<ServerTls>| port(&search.settings, tls, connections_max);
+        let (mut nodes, mut web) = (None, None);
         let mut pools = Vec::new();
         let health = Arc::new(ServiceHealth::default());
         for (kind, found_by, listener, listen) in bound {
@@ -152,20 +155,28 @@ impl Settings {
                 .with_cache(search.settings.has_cache)
                 .with_service_health(&health)
                 .behind(search.settings.trusted_proxies.clone());
-            clients.push(serve_clients(port, listener, Arc::new(proxy)));
+            let started = Some(ProxyListener::start(port, listener, proxy));
+            match kind {
+                Kind::Node => nodes = started,
+                Kind::Web => web = started,
+            }
             tracing::info!(%listen, kind = kind.as_str(), "listening");
         }
 
         if let Some(((listener, listen), https_port)) = redirect {
-            clients.push(tokio::spawn(port(None).serve(listener, move |_| {
+            let port = Port {
+                stop: draining.clone(),
+                ..port(None)
+            };
+            search.tasks.spawn(port.serve(listener, move |_| {
                 move |request: Request<Incoming>| {
                     std::future::ready(to_https(request.uri(), request.headers(), Some(https_port)))
                 }
-            })));
+            }));
             tracing::info!(%listen, https_port, "redirecting to HTTPS");
         }
 
-        let stats = Arc::new(Stats::new(pools, stop_clients.clone()));
+        let stats = Arc::new(Stats::new(pools, draining.clone(), search.settings.console_port));
         let port = Port {
             stop: stop.clone(),
             drain_timeout: Duration::ZERO,
@@ -182,8 +193,10 @@ impl Settings {
         Ok(Balancer {
             stats,
             stats_addr,
-            stop_clients,
-            clients,
+            draining,
+            drain_timeout: search.settings.drain_timeout,
+            nodes,
+            web,
             stop,
             tasks: search.tasks,
         })
@@ -214,14 +227,21 @@ impl Balancer {
     }
 
     /// Stops accepting connections, lets requests in flight finish within the drain timeout, and stops the
-    /// balancer. Returns whether all of them finished.
+    /// balancer. Returns whether all of them finished. Watches and other streams without an end are closed first.
     pub async fn shutdown(self) -> bool {
         let started = Instant::now();
-        self.stop_clients.cancel();
+        let deadline = started + self.drain_timeout;
+        self.draining.cancel();
+
+        // Web apps may reach the store through this balancer, so its port stays open until they have responded.
         let mut finished = true;
-        for served in self.clients {
-            finished &= served.await.unwrap_or(false);
+        if let Some(web) = self.web {
+            finished &= web.drain(deadline).await;
         }
+        if let Some(nodes) = self.nodes {
+            finished &= nodes.drain(deadline.max(Instant::now() + STORE_DRAIN_MIN)).await;
+        }
+
         tracing::info!(took = ?started.elapsed(), finished, "all clients have disconnected");
         self.stop.cancel();
         self.tasks.close();
@@ -230,40 +250,24 @@ impl Balancer {
     }
 }
 
-/// Passes the requests on a listener to its proxy. The task returns whether all of them finished.
-fn serve_clients(port: Port, listener: TcpListener, proxy: Arc<Proxy>) -> JoinHandle<bool> {
-    tokio::spawn(port.serve(listener, move |sender: Sender| {
-        let visitor = Visitor::new(sender.address.ip(), sender.is_secure);
-        let connection = Arc::new((Arc::clone(&proxy), visitor));
-        move |request| {
-            let connection = Arc::clone(&connection);
-            async move { connection.0.handle(request, &connection.1).await }
-        }
-    }))
-}
-
 /// The settings of a listener, with the limits from the configuration.
-fn port(settings: &Settings, tls: Option<ServerTls>, stop: &CancellationToken) -> Port {
-    let connections_max = kv_serve::raise_open_files() / FILES_PER_CONNECTION;
+fn port(settings: &Settings, tls: Option<ServerTls>, connections_max: usize) -> Port {
     Port {
         security: tls.map_or(Security::Plain, Security::Tls),
-        clients: Clients::new(
-            settings.listener.connections_max.min(connections_max).max(1),
-            settings.limits.in_flight_max,
-        ),
+        clients: Clients::new(connections_max, settings.limits.in_flight_max),
         timing: Timing {
             first: settings.listener.first_timeout,
             ..Timing::default()
         },
         window_bytes: WINDOW_BYTES,
-        stop: stop.clone(),
+        stop: CancellationToken::new(),
         drain_timeout: settings.drain_timeout,
     }
 }
 
-async fn bind(flag: &'static str, addr: SocketAddr) -> Result<(TcpListener, SocketAddr), StartError> {
+fn bind(flag: &'static str, addr: SocketAddr) -> Result<(TcpListener, SocketAddr), StartError> {
     let error = |source| StartError::Bind { flag, addr, source };
-    let listener = TcpListener::bind(addr).await.map_err(error)?;
+    let listener = kv_serve::internals::bind(addr).map_err(error)?;
     let addr = listener.local_addr().map_err(error)?;
     Ok((listener, addr))
 }

@@ -5,17 +5,16 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
+use futures::future::BoxFuture;
 use h2::Reason;
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::Full;
 use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Incoming;
-use tokio::sync::futures::OwnedNotified;
 
 use crate::backend::{Kind, Lease};
 use crate::grpc_status::broken_stream_trailers;
-use crate::health::FailureKind;
 use crate::replay::{BoxError, Progress, Replay};
 use crate::shares::Share;
 use crate::upstream::{Http1Connection, Http2Body};
@@ -97,8 +96,16 @@ pub(crate) struct BackendBody {
     left: Option<u64>,
     ended: bool,
     lines: Option<Lines>,
-    /// For a watch over HTTP/1.1, which has no pings that would show that its node hangs.
-    frozen: Option<Pin<Box<OwnedNotified>>>,
+    interruption: Option<Interruption>,
+}
+
+/// Resolves when a stream must end, so that its client can continue elsewhere.
+struct Interruption(BoxFuture<'static, ()>);
+
+impl std::fmt::Debug for Interruption {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Interruption")
+    }
 }
 
 impl BackendBody {
@@ -123,13 +130,29 @@ impl BackendBody {
             left,
             ended: false,
             lines: (is_gateway && left.is_none()).then(Lines::default),
-            frozen: None,
+            interruption: None,
         }
     }
 
-    /// Makes the body fail if the backend freezes, so that the client can continue elsewhere.
-    pub(crate) fn end_if_frozen(&mut self) {
-        self.frozen = Some(Box::pin(self.lease().backend().frozen()));
+    /// Makes the body end with an error once `interruption` resolves.
+    pub(crate) fn until(mut self, interruption: Option<BoxFuture<'static, ()>>) -> Self {
+        self.interruption = interruption.map(Interruption);
+        self
+    }
+
+    /// Passes on what has arrived before it looks at the interruption, so that a complete response stays complete.
+    fn poll_until_interrupted(&mut self, cx: &mut Context<'_>) -> Polled {
+        let polled = self.poll_source(cx);
+        let (Poll::Pending, Some(interruption)) = (&polled, &mut self.interruption) else {
+            return polled;
+        };
+
+        ready!(interruption.0.as_mut().poll(cx));
+        self.interruption = None;
+        Poll::Ready(Some(match self.source {
+            Source::Grpc(_) => Ok(Frame::trailers(broken_stream_trailers())),
+            _ => Err("the backend is frozen, or the balancer is stopping".into()),
+        }))
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Polled {
@@ -140,7 +163,7 @@ impl BackendBody {
             if self.ended {
                 return Poll::Ready(None);
             }
-            let Some(frame) = ready!(self.poll_source(cx)?) else {
+            let Some(frame) = ready!(self.poll_until_interrupted(cx)?) else {
                 self.ended = true;
                 continue;
             };
@@ -157,14 +180,9 @@ impl BackendBody {
     }
 
     fn poll_source(&mut self, cx: &mut Context<'_>) -> Polled {
-        if let Some(frozen) = &mut self.frozen
-            && frozen.as_mut().poll(cx).is_ready()
-        {
-            return Poll::Ready(Some(Err("the node has stopped answering".into())));
-        }
         match &mut self.source {
             Source::Http1(body, _) => Pin::new(body).poll_frame(cx).map_err(|error| {
-                self.blame(&error);
+                self.count_error();
                 error.into()
             }),
             Source::Http2(body, _) | Source::Grpc(body) => {
@@ -179,7 +197,7 @@ impl BackendBody {
     fn broken(&self, error: &h2::Error) -> Result<Frame<Bytes>, BoxError> {
         // Clients can cause the other resets: with a deadline, or by not reading a response whose memory a node needs.
         if !error.is_reset() || error.reason() == Some(Reason::INTERNAL_ERROR) {
-            self.blame(error);
+            self.count_error();
         }
         match (&self.source, self.lease().backend().kind) {
             (Source::Grpc(_), Kind::Node) => Ok(Frame::trailers(broken_stream_trailers())),
@@ -195,10 +213,11 @@ impl BackendBody {
         }
     }
 
-    /// Counts an error against the backend, unless the client has caused it by aborting its request.
-    fn blame(&self, error: &dyn std::fmt::Display) {
+    /// Counts an error, unless the client has caused it by aborting its request. The backend is not ejected: it has
+    /// begun to respond, and if it has died since, the next connection or health check shows that.
+    fn count_error(&self) {
         if self.request.progress() != Progress::Aborted {
-            self.lease().backend().failed(FailureKind::Broken, error);
+            self.lease().backend().count_error();
         }
     }
 

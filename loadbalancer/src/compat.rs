@@ -64,6 +64,7 @@ impl Settings {
             nodes: config.nodes,
             web: config.web,
             stats: config.stats,
+            console_port: None,
             redirect: config.redirect,
             discovery_interval: config.discovery_interval,
             drain_timeout: config.drain_timeout,
@@ -134,7 +135,11 @@ impl Flags {
 
     fn into_all(self) -> AllFlags {
         let Flags { args, options } = self;
-        AllFlags { args, options }
+        AllFlags {
+            args,
+            options,
+            console_port: None,
+        }
     }
 }
 

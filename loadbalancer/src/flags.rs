@@ -24,6 +24,9 @@ pub struct AllFlags {
     pub(crate) args: Args,
     #[command(flatten)]
     pub(crate) options: Options,
+    /// Port in the statistics page's link to the console [default: the port of --listen-client]
+    #[arg(long, value_name = "PORT", env = "QUORATE_CONSOLE_PORT")]
+    pub(crate) console_port: Option<u16>,
 }
 
 impl AllFlags {
@@ -33,9 +36,12 @@ impl AllFlags {
     /// If a file, a password or a listening address cannot be used; the error names the flag.
     pub fn run(self, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), StartError>> {
         Box::pin(async move {
+            let drain_timeout = self.args.drain_timeout;
             let balancer = self.into_settings()?.start(Arc::new(SystemResolver)).await?;
             shutdown.await;
+
             tracing::info!("draining");
+            let _deadline = kv_serve::internals::shutdown_deadline(drain_timeout);
             balancer.shutdown().await;
             Ok(())
         })
@@ -43,7 +49,11 @@ impl AllFlags {
 
     /// Reads the certificates and the password, and opens the access log.
     pub(crate) fn into_settings(self) -> Result<Settings, StartError> {
-        let AllFlags { args, options } = self;
+        let AllFlags {
+            args,
+            options,
+            console_port,
+        } = self;
         let backend_tls = args.tls.backends(&args.seed, &args.web_seed)?;
         let [nodes_tls, web_tls] = args.tls.listeners()?;
         let credentials = args.login.credentials()?;
@@ -81,6 +91,7 @@ impl AllFlags {
             nodes: Some(nodes).filter(PoolConfig::is_wanted),
             web: Some(web).filter(PoolConfig::is_wanted),
             stats: args.listen_stats,
+            console_port,
             redirect: args.redirect_http.map(|listen| Redirect {
                 listen,
                 https_port: args.https_port.unwrap_or(args.listen_http.port()),

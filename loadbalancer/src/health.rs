@@ -86,12 +86,8 @@ impl State {
 pub(crate) enum FailureKind {
     /// No connection could be made.
     Connect,
-    /// The connection broke, or the request was reset.
-    Broken,
-    /// No response came in time.
-    Timeout,
-    /// The status was 500 or 502.
-    Status,
+    /// The connection broke, no response came in time, or a service responded with status 500 or 502.
+    Request,
 }
 
 /// Health of one backend.
@@ -198,22 +194,25 @@ impl Health {
         self.failure = Some(failure);
         match failure {
             FailureKind::Connect => self.breaker.open(now),
-            FailureKind::Broken | FailureKind::Timeout | FailureKind::Status => self.breaker.failed(now),
+            FailureKind::Request => self.breaker.failed(now),
         }
         self.show(now)
     }
 
-    /// Whether it can be tried if no backend is usable. Health checks can be wrong, and an error or a dropped connection may
-    /// concern a single page, so such backends are tried. A service that does not respond at all is left alone, so that its
-    /// clients fail at once instead of waiting for a timeout. Storage nodes are tried in any case: the only one that works may
-    /// have had a bad moment.
+    /// Whether it fails its health checks, even if it is shown as draining.
+    #[must_use]
+    pub(crate) fn fails_checks(&self) -> bool {
+        self.checked == Some(false)
+    }
+
+    /// Whether it can be tried if no backend is usable. Health checks can be wrong, and failed requests may concern
+    /// only some pages, so such backends are tried. A service that accepts no connections is left alone, so that its
+    /// clients fail at once. Storage nodes are tried in any case: the only one that works may have had a bad moment.
     #[must_use]
     pub(crate) fn is_last_resort(&self, is_service: bool) -> bool {
         match self.shown {
             State::Draining | State::WrongCluster => false,
-            State::Ejected | State::HalfOpen => {
-                !is_service || matches!(self.failure, Some(FailureKind::Status | FailureKind::Broken))
-            }
+            State::Ejected | State::HalfOpen => !is_service || self.failure == Some(FailureKind::Request),
             State::Unchecked | State::Down | State::Up => true,
         }
     }
@@ -299,7 +298,7 @@ mod tests {
             if recovered {
                 health.succeeded(after(t, 1600))
             } else {
-                health.failed(FailureKind::Timeout, after(t, 1600))
+                health.failed(FailureKind::Request, after(t, 1600))
             };
             assert_eq!(health.state(after(t, 1600)).0, state);
         }
@@ -310,7 +309,7 @@ mod tests {
         let t = Instant::now();
         for (failure, state) in [
             (FailureKind::Connect, State::Up),
-            (FailureKind::Timeout, State::Ejected),
+            (FailureKind::Request, State::Ejected),
         ] {
             let mut health = up(t);
             for _ in 0..5 {
@@ -326,13 +325,13 @@ mod tests {
         let t = Instant::now();
         let mut health = up(t);
         for _ in 0..4 {
-            assert!(!health.failed(FailureKind::Timeout, t));
+            assert!(!health.failed(FailureKind::Request, t));
         }
         health.succeeded(t);
         for _ in 0..4 {
-            assert!(!health.failed(FailureKind::Timeout, t));
+            assert!(!health.failed(FailureKind::Request, t));
         }
-        assert!(health.failed(FailureKind::Timeout, t));
+        assert!(health.failed(FailureKind::Request, t));
         assert_eq!(health.state(t).0, State::Ejected);
     }
 

@@ -2,8 +2,8 @@
 //!
 //! - Requests, not connections, are distributed evenly. Bodies and streams of any length pass through in both
 //!   directions, including trailers.
-//! - A request is retried on another backend only if the first one certainly did not execute it, or if it only
-//!   reads. If no backend answers, the client learns whether the request may have been executed.
+//! - A request is retried on another backend only if the first one certainly did not execute it, or if it is safe
+//!   to repeat. If no backend answers, the client learns whether the request may have been executed.
 //!
 //! The path of a request: `kv_serve` → `proxy` → `routes` (chooses a service) → `forward` → `pool` (chooses a backend) →
 //! `upstream` (connection) → `body` (response). In the background, `discovery` and `services` find
@@ -26,6 +26,8 @@ pub mod commands;
 mod compat;
 mod config;
 mod discovery;
+mod error_page;
+mod failing_paths;
 mod files;
 mod flags;
 mod forward;
@@ -34,6 +36,7 @@ mod headers;
 mod health;
 mod histogram;
 mod history;
+mod listener;
 mod login;
 mod members;
 mod pool;
@@ -42,6 +45,7 @@ mod proxy;
 mod redirect;
 mod replay;
 mod request_path;
+mod resend;
 mod resolve;
 mod route_path;
 mod routes;

@@ -21,6 +21,7 @@ use kv_serve::Clients;
 use crate::answer::ProxyError;
 use crate::backend::{Backend, Kind, Lease, Suspicion};
 use crate::budget::RetryBudget;
+use crate::failing_paths::FailingPaths;
 use crate::health::State;
 use crate::histogram::Histogram;
 use crate::shares::{Share, Shares};
@@ -87,6 +88,8 @@ pub(crate) struct Pool {
     pub visitors: Option<Clients>,
     /// Limits retries.
     pub retries: RetryBudget,
+    /// Keeps a failing page from ejecting healthy backends.
+    pub failing_paths: FailingPaths,
     /// Maximum number of requests in flight to all backends together.
     in_flight_max: usize,
     /// How the clients share that limit.
@@ -118,6 +121,7 @@ impl Pool {
             totals: Totals::default(),
             visitors,
             retries: RetryBudget::default(),
+            failing_paths: FailingPaths::default(),
             in_flight_max,
             shares: Shares::default(),
             response_timeout_ms: AtomicU64::new(0),
@@ -291,6 +295,11 @@ impl Picker<'_> {
         }
     }
 
+    /// Whether a usable backend has not been tried yet.
+    pub(crate) fn has_usable(&self) -> bool {
+        self.mask(Backend::is_usable) != 0
+    }
+
     /// The least suspect of the backends that can be tried if none is usable.
     fn last_resorts(&self) -> u64 {
         let at_most = |most| self.mask(|backend| backend.is_last_resort() && backend.suspicion() <= most);
@@ -350,6 +359,7 @@ mod tests {
                 text: String::new(),
                 latency: Duration::ZERO,
                 at: Instant::now(),
+                is_concurrent: false,
             };
             backend.checked(check);
             backend
@@ -419,9 +429,7 @@ mod tests {
     #[test]
     fn the_circuit_is_open_if_requests_fail_at_once() {
         for (fault, circuit) in [
-            (FailureKind::Status, Circuit::Closed),
-            (FailureKind::Broken, Circuit::Closed),
-            (FailureKind::Timeout, Circuit::Open),
+            (FailureKind::Request, Circuit::Closed),
             (FailureKind::Connect, Circuit::Open),
         ] {
             let pool = Pool::of_service(10);

@@ -86,9 +86,7 @@ impl ByPath {
         if let Some(turn) = self.last.lock().get_mut(&path) {
             return advance(turn);
         }
-        let is_word = |segment: &&str| !segment.bytes().any(|byte| byte.is_ascii_digit());
-        let segments = request.uri.path().split('/');
-        let pattern = hash(request, segments.map(|segment| Some(segment).filter(is_word)));
+        let pattern = hash_pattern(request);
         let mut last = self.last.lock();
         let turn = match last.get_mut(&pattern) {
             Some(turn) => advance(turn),
@@ -105,6 +103,13 @@ impl ByPath {
 fn advance(turn: &mut usize) -> usize {
     *turn = turn.wrapping_add(1);
     *turn
+}
+
+/// Hashes the method and the path of a request, without the segments that contain digits.
+pub(crate) fn hash_pattern(request: &Parts) -> u64 {
+    let is_word = |segment: &&str| !segment.bytes().any(|byte| byte.is_ascii_digit());
+    let segments = request.uri.path().split('/');
+    hash(request, segments.map(|segment| Some(segment).filter(is_word)))
 }
 
 fn hash(request: &Parts, path: impl IntoIterator<Item = impl Hash>) -> u64 {

@@ -249,9 +249,8 @@ fn balancer(ports: &Ports, certs: Option<&Certs>) -> ChildSpec {
         ("--listen-stats", address(ports.stats)),
         ("--seed", joined(seeds)),
         // All processes share one machine. If that is busy, the default would take a node for frozen, and fail the writes in flight.
-        ("--check-timeout", "2s".to_owned()),
-        // The events of an open console never end.
-        ("--drain-timeout", "1s".to_owned()),
+        // With a longer timeout, visitors would wait for more than 3 s at a frozen web app.
+        ("--check-timeout", "1s".to_owned()),
     ];
     let mut args = command("balancer", flags, certs.map(Certs::balancer));
     args.push("--web-routes".to_owned());

@@ -19,7 +19,6 @@ use tokio::sync::{Notify, watch};
 use self::probe::Probe;
 use crate::backend::{Backend, Kind, LastCheck};
 use crate::cluster::Cluster;
-use crate::health::State;
 use crate::login::Login;
 use crate::services::{HealthPath, protocol_name};
 use crate::upstream::Dial;
@@ -147,11 +146,11 @@ pub(crate) async fn watch(
         if is_silent {
             backend.http2.probe();
         }
+        // Another node may come up at the address of one that is down.
+        if !check.good {
+            until_identify = 0;
+        }
         if backend.kind == Kind::Node && check.good {
-            // Another node may have come up at the address of one that was down.
-            if backend.state().0 == State::Down {
-                until_identify = 0;
-            }
             if until_identify > 0 {
                 until_identify -= 1;
             } else if let Some(id) = identify(&backend.dial, timing.timeout, &login).await {

@@ -33,6 +33,8 @@ const BODY_BYTES_MAX: usize = 256 << 10;
 const SHOWN_CHARS_MAX: usize = 160;
 /// Lets servers leave checks out of their logs.
 const USER_AGENT: &str = "quorate-health-check";
+/// The response header with which a server declares that slow requests never delay its health checks.
+const CONCURRENT: &str = "quorate-concurrent";
 const READYZ: &str = "/readyz";
 
 /// How a server is checked.
@@ -47,6 +49,7 @@ pub(super) struct Probe {
 /// The response to a check.
 struct Answer {
     status: StatusCode,
+    is_concurrent: bool,
     /// When its head arrived.
     at: Instant,
     /// As much of its body as arrived in time.
@@ -82,6 +85,7 @@ impl Probe {
 
     pub(super) async fn run(&mut self, timeout: Duration) -> LastCheck {
         let started = Instant::now();
+        let mut is_concurrent = false;
         let (good, text, ended) = if self.dial.protocol == Protocol::Grpc {
             let verdict = tokio::time::timeout(timeout, ask_grpc(&self.dial, timeout)).await;
             let (good, text) =
@@ -91,6 +95,7 @@ impl Probe {
             match self.ask_http(started + timeout).await {
                 Ok(Some(answer)) => {
                     let (good, text) = self.judge(&answer);
+                    is_concurrent = answer.is_concurrent;
                     (good, text, answer.at)
                 }
                 Ok(None) => (
@@ -106,6 +111,7 @@ impl Probe {
             text,
             latency: ended - started,
             at: ended,
+            is_concurrent,
         }
     }
 
@@ -150,6 +156,10 @@ impl Probe {
         let (mut response, _connection) = head?;
         let mut answer = Answer {
             status: response.status(),
+            is_concurrent: response
+                .headers()
+                .get(CONCURRENT)
+                .is_some_and(|value| value == "1"),
             at: Instant::now(),
             body: Vec::new(),
         };

@@ -1,5 +1,6 @@
 //! Sends a request to one backend, in the protocol that suits both.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -9,14 +10,17 @@ use http::request::Parts;
 use http::uri::Scheme;
 use http::{HeaderValue, Method, Response, StatusCode, Version};
 use kv_proto::Method as Rpc;
+use tokio_util::sync::CancellationToken;
 
+use super::streams;
 use crate::answer::Style;
 use crate::backend::{Backend, Kind};
 use crate::body::Source;
 use crate::headers::{self, Forwarded};
-use crate::health::FailureKind;
+use crate::pool::Pool;
 use crate::protocol::Protocol;
 use crate::replay::{Progress, Replay, ReplayBody};
+use crate::resend;
 use crate::upstream::{Failure, Reuse, open_tunnel};
 use crate::visitor::Visitor;
 
@@ -40,34 +44,72 @@ pub(crate) fn is_read_only(parts: &Parts) -> bool {
 }
 
 /// What all attempts to deliver a request have in common.
-pub(super) struct Attempt<'a> {
-    parts: &'a Parts,
-    visitor: &'a Visitor,
+pub(crate) struct Attempt<'a> {
+    pub parts: Cow<'a, Parts>,
+    pub visitor: &'a Visitor,
     pub replay: &'a Replay,
+    /// Cancelled when the balancer stops waiting for requests that may never finish.
+    pub end_streams: &'a CancellationToken,
     pub is_grpc: bool,
     pub is_websocket: bool,
     pub is_read_only: bool,
+    /// Whether the request can safely be executed twice.
+    pub is_idempotent: bool,
+    /// Whether the request is a call to a node that can last indefinitely.
+    pub is_open_ended: bool,
+    /// Whether the last backend may have executed the request on a connection that was then replaced.
+    pub has_lost_connection: bool,
     /// The service's own timeout for the head of the response.
     timeout: Option<Duration>,
 }
 
 impl<'a> Attempt<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
+        pool: &Pool,
         parts: &'a Parts,
         visitor: &'a Visitor,
         replay: &'a Replay,
         style: Style,
-        timeout: Option<Duration>,
+        end_streams: &'a CancellationToken,
     ) -> Self {
+        let is_read_only = is_read_only(parts);
         Attempt {
-            parts,
+            parts: Cow::Borrowed(parts),
             visitor,
             replay,
+            end_streams,
             is_grpc: style == Style::Grpc,
             is_websocket: headers::wants_websocket(parts) && replay.progress() == Progress::Complete,
-            is_read_only: is_read_only(parts),
-            timeout,
+            is_read_only,
+            is_idempotent: is_read_only || (pool.kind == Kind::Web && resend::is_allowed(&parts.uri)),
+            is_open_ended: pool.kind == Kind::Node && streams::is_open_ended_call(parts),
+            has_lost_connection: false,
+            timeout: pool.response_timeout(),
         }
+    }
+
+    /// Tells the next backend that a write may have been executed already.
+    pub(super) fn mark_as_resent(&mut self) {
+        if !self.is_read_only
+            && let Some(uri) = resend::mark(&self.parts.uri)
+        {
+            self.parts.to_mut().uri = uri;
+        }
+    }
+
+    /// Resolves when the client of a stream should reconnect: the balancer stops, or the backend is frozen.
+    pub(super) fn interruption(&self, backend: &Backend) -> BoxFuture<'static, ()> {
+        let stopping = self.end_streams.clone().cancelled_owned();
+        let frozen = backend.frozen();
+        // gRPC connections have pings instead.
+        let ends_if_frozen = !self.is_grpc && backend.is_concurrent();
+
+        Box::pin(async move {
+            tokio::select! {
+                () = stopping => {}
+                () = frozen, if ends_if_frozen => {}
+            }
+        })
     }
 
     /// Sends the request, and waits for the head of the response.
@@ -75,7 +117,7 @@ impl<'a> Attempt<'a> {
     /// Backends may close idle connections at any moment. A request that meets such a connection gets a new one, if it is safe to repeat it.
     /// Reconnecting counts neither as a fault of the backend nor as a retry.
     pub(super) async fn send(
-        &self,
+        &mut self,
         backend: &Backend,
         mut body: ReplayBody,
     ) -> Result<Response<Source>, Failure> {
@@ -89,7 +131,9 @@ impl<'a> Attempt<'a> {
         } else {
             Reuse::Recent
         };
-        let response = loop {
+
+        self.has_lost_connection = false;
+        loop {
             let result = if is_http1 {
                 self.over_http1(backend, body, reuse).await
             } else {
@@ -98,27 +142,24 @@ impl<'a> Attempt<'a> {
             let is_repeatable = match &result {
                 // A node only sends GOAWAY when it stops.
                 Err(Failure::Closing(_)) => is_http1 || backend.kind == Kind::Web,
-                Err(Failure::Stale(_)) => self.is_read_only,
+                Err(Failure::Stale(_)) => self.is_idempotent,
                 _ => false,
             };
             match (is_repeatable && reuse != Reuse::Never).then(|| self.replay.attempt()) {
                 Some(Some(again)) => (body, reuse) = (again, Reuse::Never),
-                _ => break result?,
+                _ => return result,
             }
-        };
-        match response.status() {
-            // 500 and 502 are failures of the backend itself; 503 and 504 describe the cluster behind it.
-            status @ (StatusCode::INTERNAL_SERVER_ERROR | StatusCode::BAD_GATEWAY) => {
-                backend.failed(FailureKind::Status, &status);
+
+            if matches!(result, Err(Failure::Stale(_))) {
+                self.has_lost_connection = true;
+                self.mark_as_resent();
             }
-            _ => backend.succeeded(),
         }
-        Ok(response)
     }
 
     fn forwarded(&self, backend: &Backend, body: &ReplayBody) -> Forwarded<'_> {
         Forwarded {
-            parts: self.parts,
+            parts: &self.parts,
             length: body.length(),
             client: self.visitor,
             backend: backend.addr,
@@ -153,8 +194,8 @@ impl<'a> Attempt<'a> {
         *response.version_mut() = Version::HTTP_11;
         if switches {
             // A node's sockets carry watches, which can continue on another node.
-            let ended: BoxFuture<'static, ()> = match backend.kind {
-                Kind::Node => Box::pin(backend.frozen()),
+            let ended = match backend.kind {
+                Kind::Node => self.interruption(backend),
                 Kind::Web => Box::pin(std::future::pending()),
             };
             // In a box, because every request would otherwise need room for this future.

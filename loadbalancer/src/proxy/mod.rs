@@ -1,5 +1,6 @@
 //! Answers one request: finds its route, and responds from a folder, from the cache or through [`crate::forward`].
 
+mod startup;
 mod target;
 
 use std::sync::Arc;
@@ -10,16 +11,21 @@ use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, Request, Response};
 use http_body::Body as _;
 use hyper::body::Incoming;
+use tokio_util::sync::CancellationToken;
 
+use self::startup::Startup;
 use crate::access_log::{AccessLog, Logged, PendingLine};
-use crate::answer::{ProxyError, Style, answer, answer_event_source};
+use crate::answer::{ProxyError, Style, answer, answer_event_source, answer_with_page};
 use crate::backend::Kind;
 use crate::body::ProxyBody;
 use crate::cache::{Asked, Cache, Recorded, Slot};
-use crate::forward::{self, deliver, is_read_only};
+use crate::error_page::Advice;
+use crate::forward::{self, Attempt, deliver, is_read_only};
 use crate::headers;
 use crate::pool::Pool;
 use crate::redirect::{to_https, to_https_at};
+use crate::replay::Replay;
+use crate::resend::SavedForm;
 use crate::routes::{Routes, Target};
 use crate::service_health::{self, ServiceHealth};
 use crate::traced::Traced;
@@ -45,6 +51,8 @@ pub(crate) struct Proxy {
     id: HeaderValue,
     /// Only for nodes.
     service_health: Option<Arc<ServiceHealth>>,
+    startup: Startup,
+    end_streams: CancellationToken,
 }
 
 impl Proxy {
@@ -61,6 +69,8 @@ impl Proxy {
             is_secure,
             id: id.expect("visible characters"),
             service_health: None,
+            startup: Startup::begin(),
+            end_streams: CancellationToken::new(),
         }
     }
 
@@ -85,6 +95,11 @@ impl Proxy {
     #[must_use]
     pub(crate) fn behind(self, proxies: Vec<AddressRange>) -> Self {
         Proxy { proxies, ..self }
+    }
+
+    /// Ends the requests that may never finish, such as watches.
+    pub(crate) fn end_streams(&self) {
+        self.end_streams.cancel();
     }
 
     /// Answers one request. Requests on the web listener get an id and a line in the access log; clients of storage
@@ -125,6 +140,14 @@ impl Proxy {
     async fn answer(&self, request: Request<Incoming>, visitor: &Visitor) -> Response<Recorded<ProxyBody>> {
         let (mut parts, body) = request.into_parts();
         let style = Style::of(&parts);
+        // Before the path is normalized, which depends on the routes too.
+        if self.kind == Kind::Web && !self.startup.is_over() {
+            let waiting = self
+                .startup
+                .wait_for_route(&self.routes, target::routed_path(&parts.uri));
+            Box::pin(self.end_streams.run_until_cancelled(waiting)).await;
+        }
+
         if let Some(response) = self.refusal(&mut parts, style, visitor) {
             return response.map(Recorded::not);
         }
@@ -135,18 +158,21 @@ impl Proxy {
             return health.answer().map(Recorded::not);
         }
         let is_loading = self.routes.is_loading();
-        let unserved = |error| match error {
-            // A client would take status 404 to mean that its order, for example, does not exist.
-            ProxyError::NoRoute | ProxyError::NoFile | ProxyError::NotAllowed if is_loading => {
-                answer(ProxyError::NotExecuted, self.kind, style)
-            }
-            _ => answer(error, self.kind, style),
-        };
-        let response = match self.routes.find(target::routed_path(&parts.uri)) {
+        let result = match self.routes.find(target::routed_path(&parts.uri)) {
             Some(Target::Pool(pool)) => return self.ask(&pool, &parts, body, style, visitor).await,
             // In a box, because every request would otherwise need room for this future.
-            Some(Target::Files(files)) => Box::pin(files.serve(&parts)).await.unwrap_or_else(unserved),
-            None => unserved(ProxyError::NoRoute),
+            Some(Target::Files(files)) => Box::pin(files.serve(&parts)).await,
+            None => Err(ProxyError::NoRoute),
+        };
+
+        let response = match result {
+            Ok(response) => response,
+            // A client would take status 404 to mean that its order, for example, does not exist.
+            Err(ProxyError::NoRoute | ProxyError::NoFile | ProxyError::NotAllowed) if is_loading => {
+                let body = Replay::new(body, parts.version);
+                Box::pin(self.undelivered(ProxyError::NotExecuted, &parts, &body, style)).await
+            }
+            Err(error) => answer(error, self.kind, style),
         };
         response.map(Recorded::not)
     }
@@ -166,6 +192,33 @@ impl Proxy {
         }
         let error = target::normalize(parts, &self.routes).err()?;
         Some(answer(error, self.kind, style))
+    }
+
+    /// The response to a request that no backend has answered. A browser gets a way to try again.
+    async fn undelivered(
+        &self,
+        error: ProxyError,
+        parts: &Parts,
+        body: &Replay,
+        style: Style,
+    ) -> Response<ProxyBody> {
+        if self.kind == Kind::Node && headers::is_event_source(parts) {
+            return answer_event_source(error);
+        }
+        if style != Style::Html || error == ProxyError::BadBody {
+            return answer(error, self.kind, style);
+        }
+        if parts.method == Method::GET {
+            return answer_with_page(error, self.kind, &Advice::FollowLink);
+        }
+
+        let may_be_executed = matches!(error, ProxyError::Broken | ProxyError::Timeout);
+        if self.kind == Kind::Web
+            && let Some(form) = SavedForm::read(parts, body, may_be_executed).await
+        {
+            return answer_with_page(error, self.kind, &Advice::Resend(form));
+        }
+        answer(error, self.kind, style)
     }
 
     /// Answers a request from the cache, or with the response of one of the pool's backends.
@@ -190,8 +243,11 @@ impl Proxy {
             pool.totals.cached.fetch_add(1, Relaxed);
             return response.map(|body| Recorded::not(ProxyBody::own(body)));
         }
+
+        let body = Replay::new(body, parts.version);
+        let attempt = Attempt::new(pool, parts, visitor, &body, style, &self.end_streams);
         let mut served = None;
-        let mut response = match deliver(pool, parts, body, style, visitor, &mut served).await {
+        let mut response = match deliver(pool, attempt, &mut served).await {
             Ok(mut response) => {
                 let took = started.elapsed();
                 pool.totals.duration.observe(took);
@@ -208,11 +264,9 @@ impl Proxy {
                     slot.failed(error);
                 }
                 pool.totals.count(error, is_read_only(parts));
-                if self.kind == Kind::Node && headers::is_event_source(parts) {
-                    answer_event_source(error).map(Recorded::not)
-                } else {
-                    answer(error, self.kind, style).map(Recorded::not)
-                }
+                Box::pin(self.undelivered(error, parts, &body, style))
+                    .await
+                    .map(Recorded::not)
             }
         };
         if let Some(served) = served.filter(|_| self.log.is_some()) {

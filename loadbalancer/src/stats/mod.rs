@@ -33,17 +33,19 @@ pub struct Stats {
     draining: CancellationToken,
     started: Instant,
     host: String,
+    console_port: Option<u16>,
 }
 
 impl Stats {
     /// Statistics of these pools. `draining` is cancelled when the balancer starts to shut down.
     #[must_use]
-    pub(crate) fn new(pools: Vec<StatsPool>, draining: CancellationToken) -> Self {
+    pub(crate) fn new(pools: Vec<StatsPool>, draining: CancellationToken, console_port: Option<u16>) -> Self {
         Stats {
             pools,
             draining,
             started: Instant::now(),
             host: rustix::system::uname().nodename().to_string_lossy().into_owned(),
+            console_port,
         }
     }
 
@@ -80,7 +82,12 @@ impl Stats {
             "/" | "/stats" => own(
                 StatusCode::OK,
                 "text/html; charset=utf-8",
-                html::page(&self.snapshot(), origin::host(uri, headers), chosen_service(uri)),
+                html::page(
+                    &self.snapshot(),
+                    origin::host(uri, headers),
+                    self.console_port,
+                    chosen_service(uri),
+                ),
             ),
             "/style.css" => own(StatusCode::OK, "text/css", STYLE.into()),
             "/live.js" => own(StatusCode::OK, "text/javascript", SCRIPT.into()),

@@ -98,6 +98,9 @@ pub(crate) enum Failure {
     /// No response within [`Limits::response_timeout`].
     #[error("no response within {0:?}")]
     Timeout(Duration),
+    /// The backend has stopped answering its health checks while it had the request.
+    #[error("the backend is frozen")]
+    Frozen,
 }
 
 impl Failure {

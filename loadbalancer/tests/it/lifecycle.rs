@@ -25,7 +25,7 @@ async fn draining_lets_a_long_stream_finish() {
     let stats = rig.balancer.stats_addr();
     let (mut send, receive) = futures::channel::mpsc::channel(1);
     let request = grpc(
-        "/etcdserverpb.Watch/Watch",
+        "/etcdserverpb.Maintenance/Snapshot",
         StreamBody::new(receive).boxed_unsync(),
     );
     let client = rig.http2().await;
@@ -66,7 +66,7 @@ async fn requests_that_do_not_finish_in_time_are_aborted() {
     rig.until_usable(Kind::Node, 1).await;
     let (_send, receive) = futures::channel::mpsc::channel(1);
     let request = grpc(
-        "/etcdserverpb.Watch/Watch",
+        "/etcdserverpb.Maintenance/Snapshot",
         StreamBody::new(receive).boxed_unsync(),
     );
     let mut body = rig.http2().await.send(request).await.unwrap().into_body();
@@ -109,4 +109,70 @@ async fn a_taken_port_is_reported_with_its_flag() {
             "--listen-http {addr}: the port is in use by another process; choose another ADDR:PORT with --listen-http"
         )
     );
+}
+
+#[tokio::test]
+async fn watches_and_queued_locks_end_as_unavailable_and_do_not_delay_shutdown() {
+    let node = TestBackend::start(|request| async move {
+        match request.uri().path() {
+            "/v3lockpb.Lock/Lock" => std::future::pending().await,
+            "/etcdserverpb.Cluster/MemberList" => grpc_ok(""),
+            _ => http::Response::new(StreamBody::new(futures::stream::pending()).boxed_unsync()),
+        }
+    })
+    .await;
+    let rig = Rig::nodes(&[&node]).await;
+    let client = rig.http2().await;
+    let paths = [
+        "/etcdserverpb.Watch/Watch",
+        "/etcdserverpb.Lease/LeaseKeepAlive",
+        "/v3lockpb.Lock/Lock",
+    ];
+    let calls = paths.map(|path| {
+        let client = client.clone();
+        tokio::spawn(async move { client.call(path, "").await })
+    });
+    rig.until(Kind::Node, "the calls arrive", |_| node.count() == 3)
+        .await;
+
+    assert!(rig.balancer.shutdown().await, "the drain timeout is not needed");
+    for call in calls {
+        assert_eq!(call.await.unwrap().status, "14");
+    }
+}
+
+#[tokio::test]
+async fn the_store_stays_reachable_until_web_requests_have_finished() {
+    let node = TestBackend::echo("stored").await;
+    let rig = Rig::nodes(&[&node]).await;
+    let (site, store) = (rig.addr(Kind::Web), rig.addr(Kind::Node));
+    let app = TestBackend::start(move |_| async move {
+        while tokio::net::TcpStream::connect(site).await.is_ok() {
+            tokio::task::yield_now().await;
+        }
+        http::Response::new(full(http1(store, get("/")).await.1))
+    })
+    .await;
+    rig.names.set("apps", [app.addr]);
+    rig.until_usable(Kind::Web, 1).await;
+
+    let response = tokio::spawn(http1(site, get("/")));
+    rig.until(Kind::Web, "the request arrives", |_| app.count() == 1)
+        .await;
+    assert!(rig.balancer.shutdown().await);
+    assert_eq!(response.await.unwrap().1, "stored:");
+}
+
+#[tokio::test]
+async fn a_request_right_after_the_start_waits_for_discovery() {
+    let app = TestBackend::echo("app").await;
+    let rig = Rig::start(config()).await;
+    let response = tokio::spawn(http1(rig.addr(Kind::Web), get("/")));
+    rig.until(Kind::Web, "the client connects", |pool| {
+        pool.clients.as_ref().unwrap().connections == 1
+    })
+    .await;
+
+    rig.names.set("apps", [app.addr]);
+    assert_eq!(response.await.unwrap().1, "app:");
 }

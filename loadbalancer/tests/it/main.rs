@@ -13,6 +13,8 @@ mod limits;
 mod observe;
 mod paths;
 mod proxies;
+mod request_faults;
+mod resend;
 mod retry;
 mod support;
 mod tls;

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::future::Future;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -66,6 +66,8 @@ pub(crate) const SILENT: u16 = 0;
 pub(crate) struct TestBackend {
     pub(crate) addr: SocketAddr,
     pub(crate) ready: Arc<AtomicU16>,
+    /// Whether /readyz declares that slow requests never delay it.
+    pub(crate) is_concurrent: Arc<AtomicBool>,
     pub(crate) requests: Arc<AtomicUsize>,
     stop: CancellationToken,
 }
@@ -80,10 +82,12 @@ impl TestBackend {
         let backend = TestBackend {
             addr: listener.local_addr().unwrap(),
             ready: Arc::new(AtomicU16::new(200)),
+            is_concurrent: Arc::default(),
             requests: Arc::default(),
             stop: CancellationToken::new(),
         };
         let ready = Arc::clone(&backend.ready);
+        let is_concurrent = Arc::clone(&backend.is_concurrent);
         let requests = Arc::clone(&backend.requests);
         let handler: Handler = Arc::new(move |request| {
             if request.uri().path() == "/readyz" {
@@ -91,9 +95,11 @@ impl TestBackend {
                     SILENT => return Box::pin(std::future::pending()),
                     status => StatusCode::from_u16(status).unwrap(),
                 };
+                let concurrent = u16::from(is_concurrent.load(SeqCst));
                 return Box::pin(async move {
                     Response::builder()
                         .status(status)
+                        .header("quorate-concurrent", concurrent)
                         .body(full("[-] leader: none\n"))
                         .unwrap()
                 });

@@ -1,12 +1,9 @@
 //! What the balancer does for web services besides forwarding: static files, redirects, and protection against failures.
 
 use std::fs;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::time::Duration;
 
 use http::{Request, Response};
-use loadbalancer::{Kind, Redirect, State};
+use loadbalancer::{Kind, Redirect};
 
 use crate::support::*;
 
@@ -145,87 +142,6 @@ async fn http_is_redirected_to_https() {
         response.headers()["location"],
         "https://balancer.test:8443/cart?a=b"
     );
-}
-
-/// A balancer whose only backend has let five requests time out, and is ejected for `pause`. Later requests would succeed.
-async fn after_timeouts(pause: Duration) -> (Rig, TestBackend) {
-    let is_hanging = Arc::new(AtomicBool::new(true));
-    let switch = Arc::clone(&is_hanging);
-    let backend = TestBackend::start(move |_| {
-        let is_hanging = switch.load(SeqCst);
-        async move {
-            if is_hanging {
-                std::future::pending::<()>().await;
-            }
-            Response::new(full("done"))
-        }
-    })
-    .await;
-    let mut config = config();
-    config.limits.response_timeout = RESPONSE_TIMEOUT;
-    // A single health check, because another one could time out when the clock skips ahead.
-    config.check.interval = Duration::from_secs(3600);
-    config.thresholds.eject_base = pause;
-    config.thresholds.eject_max = pause;
-    let rig = Rig::start(config).await;
-    rig.names.set("apps", [backend.addr]);
-    rig.until_usable(Kind::Web, 1).await;
-
-    for _ in 0..5 {
-        assert_eq!(rig.time_out(&backend, get("/")).await.0.status(), 504);
-    }
-    is_hanging.store(false, SeqCst);
-    (rig, backend)
-}
-
-/// While a service does not respond, its clients do not wait for it.
-#[tokio::test]
-async fn a_service_that_hangs_is_left_alone() {
-    let (rig, backend) = after_timeouts(Duration::from_secs(600)).await;
-    let before = backend.count();
-    assert_eq!(rig.pool(Kind::Web).circuit, "open");
-    let (response, _) = rig.http1(Kind::Web, get("/")).await;
-    assert_eq!(response.status(), 503);
-    assert_eq!(response.headers()["retry-after"], "1");
-    assert_eq!(backend.count(), before, "it was not asked");
-}
-
-#[tokio::test]
-async fn a_service_that_has_recovered_is_used_again_after_a_trial() {
-    let (rig, _backend) = after_timeouts(Duration::from_millis(50)).await;
-    rig.until(Kind::Web, "a trial", |pool| {
-        pool.backends[0].state == State::HalfOpen
-    })
-    .await;
-    let (_, metrics) = http1(rig.balancer.stats_addr(), get("/metrics")).await;
-    assert!(
-        metrics.contains("quorate_lb_circuit_half_open{pool=\"web\"} 1"),
-        "{metrics}"
-    );
-    assert_eq!(rig.http1(Kind::Web, get("/")).await.0.status(), 200);
-    assert_eq!(rig.pool(Kind::Web).circuit, "closed");
-}
-
-/// A handler that crashes ejects every instance, since reads are retried. The other pages must still be served.
-#[tokio::test]
-async fn a_page_that_drops_connections_leaves_the_others() {
-    let backend = TestBackend::start(|request| async move {
-        assert_ne!(request.uri().path(), "/bug", "this drops the connection");
-        Response::new(full("done"))
-    })
-    .await;
-    let mut config = config();
-    config.thresholds.eject_base = Duration::from_secs(600);
-    config.thresholds.eject_max = Duration::from_secs(600);
-    let rig = Rig::start(config).await;
-    rig.names.set("apps", [backend.addr]);
-    rig.until_usable(Kind::Web, 1).await;
-
-    for _ in 0..5 {
-        assert_eq!(rig.http1(Kind::Web, get("/bug")).await.0.status(), 502);
-    }
-    assert_eq!(rig.pool(Kind::Web).backends[0].state, State::Ejected);
-    assert_eq!(rig.http1(Kind::Web, get("/")).await.0.status(), 200);
 }
 
 #[tokio::test]

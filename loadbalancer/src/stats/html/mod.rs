@@ -16,7 +16,12 @@ use crate::backend::Kind;
 const REFRESH_S: u32 = 2;
 
 /// Renders the page. `visited` is the host name with which the browser reached it.
-pub(super) fn page(snapshot: &Snapshot, visited: &str, service: Option<&str>) -> String {
+pub(super) fn page(
+    snapshot: &Snapshot,
+    visited: &str,
+    console_port: Option<u16>,
+    service: Option<&str>,
+) -> String {
     let mut out = String::with_capacity(16 << 10);
     let host = Text(&snapshot.host);
     let _ = write!(
@@ -36,7 +41,7 @@ pub(super) fn page(snapshot: &Snapshot, visited: &str, service: Option<&str>) ->
         );
     }
     match service {
-        None => overview(&mut out, snapshot, visited),
+        None => overview(&mut out, snapshot, visited, console_port),
         Some(name) => one_service(&mut out, snapshot, name),
     }
     out.push_str(
@@ -47,16 +52,16 @@ pub(super) fn page(snapshot: &Snapshot, visited: &str, service: Option<&str>) ->
 }
 
 /// The address of the cluster's console, through this balancer.
-fn console(snapshot: &Snapshot, visited: &str) -> Option<String> {
+fn console(snapshot: &Snapshot, visited: &str, console_port: Option<u16>) -> Option<String> {
     let nodes = snapshot.pools.iter().find(|pool| pool.kind == Kind::Node)?;
-    let port = nodes.listen.rsplit(':').next()?;
+    let port = console_port.or_else(|| nodes.listen.rsplit(':').next()?.parse().ok())?;
     let scheme = if nodes.is_secure { "https" } else { "http" };
     Some(format!("{scheme}://{visited}:{port}/console/"))
 }
 
-fn overview(out: &mut String, snapshot: &Snapshot, visited: &str) {
+fn overview(out: &mut String, snapshot: &Snapshot, visited: &str, console_port: Option<u16>) {
     out.push_str("<nav>");
-    if let Some(console) = console(snapshot, visited) {
+    if let Some(console) = console(snapshot, visited, console_port) {
         let _ = write!(out, "<a href=\"{}\">Cluster console</a> ", Text(&console));
     }
     let rejected = snapshot.pools.iter().filter_map(|pool| pool.rejections.as_ref());
@@ -210,6 +215,7 @@ mod tests {
         );
         backend.set_name(Some("<b>\u{202e}web".to_owned()));
         backend.checked(LastCheck {
+            is_concurrent: false,
             good: true,
             text: "<script>&".to_owned(),
             latency: Duration::ZERO,
@@ -243,9 +249,9 @@ mod tests {
             draining: false,
             pools: vec![listener, route("/a", false), route("/b", true)],
         };
-        let overview = page(&snapshot, "localhost", None);
+        let overview = page(&snapshot, "localhost", None, None);
         assert_eq!(overview.matches("<th scope=\"row\"").count(), 1, "{overview}");
-        let details = page(&snapshot, "localhost", Some("web"));
+        let details = page(&snapshot, "localhost", None, Some("web"));
         for (page, parts) in [
             (overview, ["0 of 1 up", "</bdi> ejected", "circuit open"]),
             (details, ["10.0.0.1:3000", "state ejected", "for <code>/b</code>"]),
@@ -258,6 +264,6 @@ mod tests {
                 assert!(page.contains(part), "{part}: {page}");
             }
         }
-        assert!(!page(&snapshot, "localhost", Some("<b>")).contains("<b>"));
+        assert!(!page(&snapshot, "localhost", None, Some("<b>")).contains("<b>"));
     }
 }

@@ -1,0 +1,69 @@
+//! Decides what the outcome of an attempt says about the health of its backend.
+
+use std::fmt::Display;
+
+use h2::Reason;
+use http::StatusCode;
+
+use super::attempt::Attempt;
+use crate::backend::{Backend, Kind};
+use crate::health::FailureKind;
+use crate::pool::Pool;
+use crate::protocol::Protocol;
+use crate::replay::Progress;
+use crate::upstream::Failure;
+
+/// Records that a backend has responded.
+pub(super) fn record_response(pool: &Pool, backend: &Backend, attempt: &Attempt<'_>, status: StatusCode) {
+    // 503 and 504 describe the cluster behind a service. A node's 500 is an answer too: as in etcd, the gateway
+    // returns it for an election without a leader, for example.
+    let is_error = matches!(
+        status,
+        StatusCode::INTERNAL_SERVER_ERROR | StatusCode::BAD_GATEWAY
+    );
+    if is_error && backend.kind == Kind::Web {
+        record_request_failure(pool, backend, attempt, &status);
+    } else {
+        pool.failing_paths.remove(&attempt.parts);
+        backend.succeeded();
+    }
+}
+
+/// Records that a backend has not responded.
+///
+/// An interrupted upload does not count, because the client can cause it: by sending a body that the backend
+/// rejects, by disconnecting, or by being slow. Health checks still detect a broken backend.
+pub(super) fn record_failure(pool: &Pool, backend: &Backend, attempt: &Attempt<'_>, failure: &Failure) {
+    tracing::debug!(backend = %backend.addr, %failure, "attempt failed");
+    let upload_broke_off = match attempt.replay.progress() {
+        Progress::Aborted => true,
+        // Normal for a gRPC stream: the client can send until the stream ends.
+        Progress::Coming => !attempt.is_grpc,
+        Progress::Complete => false,
+    };
+
+    match failure {
+        Failure::Connect(_) => backend.failed(FailureKind::Connect, failure),
+        // A graceful shutdown is not a fault.
+        Failure::NotExecuted(_) | Failure::Closing(_) | Failure::Upload(_) | Failure::TooLarge => {}
+        _ if upload_broke_off => {}
+        // A service with HTTP/2 need not understand the handshake, which uses HTTP/1.1.
+        _ if attempt.is_websocket && backend.dial.protocol == Protocol::Http2 => {}
+        // A call for a lock waits for as long as another client holds it.
+        Failure::Timeout(_) if attempt.is_open_ended => backend.count_error(),
+        Failure::Timeout(_) | Failure::Broken(_) | Failure::Reset(Reason::INTERNAL_ERROR) => {
+            record_request_failure(pool, backend, attempt, failure);
+        }
+        // The first two happen to healthy backends too, and a frozen one is down already.
+        Failure::Stale(_) | Failure::Reset(_) | Failure::Frozen => backend.count_error(),
+    }
+}
+
+/// Records a failure that either the request or the backend may have caused.
+fn record_request_failure(pool: &Pool, backend: &Backend, attempt: &Attempt<'_>, why: &dyn Display) {
+    if pool.failing_paths.insert(&attempt.parts) {
+        backend.failed(FailureKind::Request, why);
+    } else {
+        backend.count_error();
+    }
+}

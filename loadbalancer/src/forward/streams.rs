@@ -1,0 +1,38 @@
+//! Recognizes requests that may never finish, such as watches. Their clients reconnect, so a balancer that stops
+//! ends them instead of waiting, as a node does.
+
+use http::header::CONTENT_TYPE;
+use http::request::Parts;
+use http::{HeaderMap, Method};
+use kv_proto::Method as Rpc;
+
+use crate::headers::EVENT_STREAM;
+
+const OPEN_ENDED: [Rpc; 5] = [
+    Rpc::Watch,
+    Rpc::LeaseKeepAlive,
+    Rpc::Observe,
+    Rpc::Lock,
+    Rpc::Campaign,
+];
+const HEALTH_WATCH: &str = "/grpc.health.v1.Health/Watch";
+
+/// Whether a call to a node can last indefinitely, over gRPC or through the JSON gateway.
+pub(super) fn is_open_ended_call(request: &Parts) -> bool {
+    let path = request.uri.path();
+    // The prefix of the gateway can also be `/v3beta` or `/v3alpha`.
+    let gateway_path = path.strip_prefix("/v3").and_then(|rest| rest.split_once('/'));
+
+    path == HEALTH_WATCH
+        || OPEN_ENDED.iter().any(|rpc| {
+            rpc.path() == path || gateway_path.is_some_and(|(_, rest)| rpc.gateway_paths().contains(&rest))
+        })
+}
+
+/// Whether a response is a subscription to server-sent events. Events in response to a POST are its result, and end.
+pub(super) fn is_subscription(request: &Parts, response: &HeaderMap) -> bool {
+    request.method == Method::GET
+        && response
+            .get(CONTENT_TYPE)
+            .is_some_and(|kind| kind.as_bytes().starts_with(EVENT_STREAM.as_bytes()))
+}

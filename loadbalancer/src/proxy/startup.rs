@@ -1,0 +1,67 @@
+//! Holds the first requests after a start until their backends are known. The ports open before discovery and the
+//! first health checks have finished, so every restart would otherwise show error pages.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::health::State;
+use crate::pool::Pool;
+use crate::routes::{Routes, Target};
+
+/// For how long after the start requests can be held.
+const STARTUP_WAIT_MAX: Duration = Duration::from_secs(5);
+/// For how long a path without a route waits. Services that reach the store through this balancer may have lost their
+/// announcements while it was down.
+const ANNOUNCEMENT_WAIT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The first seconds of a listener.
+#[derive(Debug)]
+pub(super) struct Startup {
+    began: Instant,
+    /// Spares later requests a reading of the clock.
+    is_over: AtomicBool,
+}
+
+impl Startup {
+    pub(super) fn begin() -> Self {
+        Startup {
+            began: Instant::now(),
+            is_over: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.is_over.load(Relaxed)
+    }
+
+    /// Waits until it is known what serves `path`, or until the deadline.
+    pub(super) async fn wait_for_route(&self, routes: &Routes, path: &str) {
+        while self.began.elapsed() < STARTUP_WAIT_MAX {
+            if self.is_known(routes, path) {
+                return;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        self.is_over.store(true, Relaxed);
+    }
+
+    fn is_known(&self, routes: &Routes, path: &str) -> bool {
+        match routes.find(path) {
+            _ if routes.is_loading() => false,
+            Some(Target::Pool(pool)) => is_checked(&pool),
+            Some(Target::Files(_)) => true,
+            None => self.began.elapsed() >= ANNOUNCEMENT_WAIT,
+        }
+    }
+}
+
+fn is_checked(pool: &Pool) -> bool {
+    let backends = pool.backends();
+    let are_checked = backends
+        .iter()
+        .all(|backend| backend.state().0 != State::Unchecked);
+    pool.usable() > 0 || (are_checked && !backends.is_empty())
+}

@@ -1,0 +1,94 @@
+//! Writes that their service has declared safe to send twice, such as a form with a unique ticket.
+//!
+//! The declaration is the query parameter `quorate-resend=NAME`, because a form cannot set headers. If an earlier
+//! attempt may have been executed, the balancer adds `NAME=1`, so that the service does not report that nothing
+//! has changed.
+
+use std::time::Duration;
+
+use http::Method;
+use http::header::CONTENT_TYPE;
+use http::request::Parts;
+use http::uri::{PathAndQuery, Uri};
+use http_body_util::{BodyExt, Limited};
+use percent_encoding::percent_decode_str;
+
+use crate::replay::Replay;
+
+/// The largest form that an error page can send again.
+const FORM_BYTES_MAX: usize = 16 << 10;
+/// How long an error page waits for the rest of a form.
+const FORM_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Whether the request is declared safe to send twice.
+pub(crate) fn is_allowed(uri: &Uri) -> bool {
+    marker_name(uri).is_some()
+}
+
+fn marker_name(uri: &Uri) -> Option<&str> {
+    let mut parameters = uri.query()?.split('&');
+    let name = parameters.find_map(|parameter| parameter.strip_prefix("quorate-resend="))?;
+    (!name.is_empty()).then_some(name)
+}
+
+/// The URI for an attempt after one with an unknown outcome. `None` if it stays the same.
+pub(crate) fn mark(uri: &Uri) -> Option<Uri> {
+    let marker = format!("{}=1", marker_name(uri)?);
+    let query = uri.query()?;
+    if query.split('&').any(|parameter| parameter == marker) {
+        return None;
+    }
+
+    let mut parts = uri.clone().into_parts();
+    parts.path_and_query = Some(PathAndQuery::try_from(format!("{}?{query}&{marker}", uri.path())).ok()?);
+    Uri::from_parts(parts).ok()
+}
+
+/// A form that no backend has answered, and that the visitor can send again from the error page.
+#[derive(Debug)]
+pub(crate) struct SavedForm {
+    pub query: String,
+    pub fields: Vec<(String, String)>,
+}
+
+impl SavedForm {
+    /// Reads the form of a request, if it is safe to send again.
+    pub(crate) async fn read(request: &Parts, body: &Replay, may_be_executed: bool) -> Option<SavedForm> {
+        let content_type = request.headers.get(CONTENT_TYPE)?.as_bytes();
+        let is_form =
+            request.method == Method::POST && content_type.starts_with(b"application/x-www-form-urlencoded");
+        // Sent from the error page, the form of another site would pass for one of this site.
+        let is_cross_site = kv_proto::origin::is_another(&request.uri, &request.headers);
+        if !is_form || is_cross_site || !is_allowed(&request.uri) {
+            return None;
+        }
+
+        let reading = Limited::new(body.attempt()?, FORM_BYTES_MAX).collect();
+        let bytes = tokio::time::timeout(FORM_TIMEOUT, reading)
+            .await
+            .ok()?
+            .ok()?
+            .to_bytes();
+
+        let marked = mark(&request.uri).filter(|_| may_be_executed);
+        Some(SavedForm {
+            query: marked.as_ref().unwrap_or(&request.uri).query()?.to_owned(),
+            fields: parse_fields(str::from_utf8(&bytes).ok()?)?,
+        })
+    }
+}
+
+/// `None` if a field is not UTF-8, because the error page would then send other bytes.
+fn parse_fields(body: &str) -> Option<Vec<(String, String)>> {
+    let mut fields = Vec::new();
+    for field in body.split_terminator('&') {
+        let (name, value) = field.split_once('=')?;
+        fields.push((decode(name)?, decode(value)?));
+    }
+    Some(fields)
+}
+
+fn decode(text: &str) -> Option<String> {
+    let text = text.replace('+', " ");
+    Some(percent_decode_str(&text).decode_utf8().ok()?.into_owned())
+}
