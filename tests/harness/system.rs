@@ -8,7 +8,7 @@ use super::{Browser, Cluster, DEADLINE, Launcher, Process, eventually, free_port
 
 /// A running system. Dropping it ends all processes.
 pub(crate) struct System {
-    balancer: Process,
+    pub(crate) balancer: Process,
     /// The web apps web1 and web2.
     pub(crate) web: Vec<Process>,
     ports: Ports,

@@ -1,5 +1,7 @@
 //! The form for names, in a real browser. With `QUORATE_SCREENSHOTS=DIR`, a test also saves pictures of it for `scripts/screenshots`.
 
+mod faults;
+
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
@@ -73,20 +75,10 @@ async fn names_go_through_every_host_and_node_and_are_found() {
     browser.sees("Names that begin with “Ada”").await;
     browser.finds("//td[.='Ada Lovelace']").await;
 
-    // As with a double click: the form is sent, but the browser does not show the first response. The page then shows the entry
-    // instead of the form, so a copy of the form takes the second click.
-    let unseen = "return new Promise((done) => {
-        const form = document.querySelector('.register');
-        addEventListener('submit', (event) => {
-            event.preventDefault();
-            document.body.append(form.cloneNode(true));
-            fetch(form.action, { method: 'POST', body: new URLSearchParams(new FormData(form)) }).then((it) => done(it.redirected));
-        }, { once: true });
-        form.requestSubmit();
-    })";
-    assert_eq!(browser.run(unseen).await, true);
-    browser.sees("Exact time").await;
-    browser.press("Register").await;
+    // A double click sends the form twice.
+    browser
+        .run("const form = document.querySelector('.register'); form.requestSubmit(); form.requestSubmit()")
+        .await;
     confirmation(&browser, "Ada").await;
 }
 

@@ -1,24 +1,108 @@
-// Lets the form be sent twice without harm, and resumes after an outage of the store.
+// Sends the form until a web app answers, and resumes after an outage of the store.
+//
+// The response replaces the content of the page. A navigation would end on the browser's own error page if the
+// balancer were restarting at that moment.
 
 (() => {
   const PROBE_MS = 1000;
-  const ANSWER_WITHIN_MS = 10_000;
+  const ANSWER_WITHIN_MS = 20_000;
+  const RESEND_MIN_MS = 100;
+  const RESEND_MAX_MS = 2000;
+  const NOTICE_AFTER_MS = 1000;
 
   const field = () => document.getElementById("name");
+  const main = () => document.getElementById("main");
 
-  // With the same ticket, the app recognizes the first click's entry instead of reporting that the name is taken.
-  let sent = null;
-  document.addEventListener("submit", ({ target: form }) => {
-    if (form !== field()?.form) return;
+  // Cancels the latest submission when the visitor makes another one.
+  let sending = null;
+
+  // The random part keeps waiting visitors from all returning at once.
+  /** @param {number} ms */
+  const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms * (1 + Math.random())));
+
+  /**
+   * @param {string} address
+   * @param {RequestInit} [options]
+   * @returns {Promise<{response: Response, page: Document} | null>} Null if the connection fails.
+   */
+  async function request(address, options) {
+    try {
+      const signal = AbortSignal.timeout(ANSWER_WITHIN_MS);
+      const response = await fetch(address, { ...options, headers: { accept: "text/html" }, signal });
+      return { response, page: new DOMParser().parseFromString(await response.text(), "text/html") };
+    } catch {
+      return null;
+    }
+  }
+
+  /**
+   * Returns the address for one attempt. From then on, the form tells the app that the name may be stored already.
+   * @param {HTMLFormElement} form
+   * @returns {string}
+   */
+  function beginAttempt(form) {
     const address = new URL(form.action);
+    // During an upgrade, the page may come from a release that leaves the ticket to this script.
     if (!address.searchParams.has("ticket")) {
       const halves = crypto.getRandomValues(new BigUint64Array(2));
       address.searchParams.set("ticket", Array.from(halves, (half) => half.toString(16)).join(""));
     }
-    if (sent === field().value) address.searchParams.set("unsure", "1");
-    sent = field().value;
-    form.action = address;
-  });
+
+    const current = address.href;
+    address.searchParams.set("unsure", "1");
+    form.action = address.href;
+    return current;
+  }
+
+  /**
+   * Sends a form until it is answered. By the ticket, the app recognizes the entry of an earlier attempt.
+   * @param {HTMLFormElement} form
+   * @param {AbortSignal} signal
+   */
+  async function send(form, signal) {
+    const body = new URLSearchParams(new FormData(form));
+
+    for (let ms = RESEND_MIN_MS; !signal.aborted; ms = Math.min(ms * 1.5, RESEND_MAX_MS)) {
+      const result = await request(beginAttempt(form), { method: "POST", body });
+      if (signal.aborted) return;
+      if (result?.page.getElementById("main")) return showResult(result.response, result.page);
+      // Resending does not help if a proxy asks for a login, for example, so the browser shows that response.
+      if (result && result.response.status < 500 && result.response.status !== 429) return form.submit();
+      await pause(ms);
+    }
+  }
+
+  /** @param {HTMLFormElement} form */
+  function showWaiting(form) {
+    const notice = form.querySelector(".sending");
+    if (notice) notice.textContent = "Not confirmed yet. Leave this page open: it keeps trying.";
+  }
+
+  /**
+   * @param {Response} response
+   * @param {Document} page
+   */
+  function showResult(response, page) {
+    sending = null;
+    history.replaceState(null, "", response.redirected ? response.url : "/");
+    replacePage(page);
+    field()?.focus();
+    // Screen readers announce a new page only after a navigation. A confirmation is read with the field.
+    if (!response.ok) document.getElementById("news")?.replaceChildren(page.title);
+    initialize();
+  }
+
+  /** @param {Document} page */
+  function replacePage(page) {
+    // The parser treats these as on a page without scripts.
+    for (const element of page.querySelectorAll("noscript")) element.remove();
+
+    document.title = page.title;
+    document.documentElement.dataset.now = page.documentElement.dataset.now ?? "";
+    document.querySelector(".host").replaceWith(page.querySelector(".host"));
+    main().replaceWith(page.getElementById("main"));
+    document.dispatchEvent(new Event("pagereplaced"));
+  }
 
   /**
    * Loads a page again and again until the store is back.
@@ -27,15 +111,9 @@
    */
   async function whenAvailable(address) {
     for (;;) {
-      // The random part keeps waiting visitors from all returning at once.
-      await new Promise((resolve) => setTimeout(resolve, PROBE_MS * (1 + Math.random())));
-      try {
-        const answer = await fetch(address, { headers: { accept: "text/html" }, signal: AbortSignal.timeout(ANSWER_WITHIN_MS) });
-        const page = new DOMParser().parseFromString(await answer.text(), "text/html");
-        if (![503, 504].includes(answer.status) && page.getElementById("main")) return page;
-      } catch {
-        // The outage may include the balancer.
-      }
+      await pause(PROBE_MS);
+      const result = await request(address);
+      if (result?.page.getElementById("main") && ![503, 504].includes(result.response.status)) return result.page;
     }
   }
 
@@ -47,12 +125,8 @@
     const input = field();
     const hadFocus = document.activeElement === input;
     if (input) page.getElementById("name")?.form.replaceWith(input.form);
-    document.title = page.title;
-    document.documentElement.dataset.now = page.documentElement.dataset.now ?? "";
-    document.querySelector(".host").replaceWith(page.querySelector(".host"));
-    document.getElementById("main").replaceWith(page.getElementById("main"));
+    replacePage(page);
     if (hadFocus) input.focus();
-    document.dispatchEvent(new Event("recovered"));
   }
 
   /** @param {boolean} isRegistering Whether the visitor has already sent the name in the form. */
@@ -60,17 +134,34 @@
     for (const element of document.querySelectorAll(".with-script")) element.hidden = false;
     if (document.activeElement === document.body) field()?.focus();
     const address = isRegistering ? "/" : location.href;
+    const shown = main();
     const page = await whenAvailable(address);
-    if (sent !== null) return;
+    if (sending || main() !== shown) return;
     // A name that was edited meanwhile may be unfinished.
     if (isRegistering && field().value === field().defaultValue) return field().form.requestSubmit();
     history.replaceState(null, "", address);
     show(page);
   }
 
-  // Browsers put the caret before a name that the server has filled in, but visitors correct a name at its end.
-  if (field()?.autofocus && field().value === field().defaultValue) field().setSelectionRange(field().value.length, field().value.length);
+  function initialize() {
+    // Browsers put the caret before a name that the server has filled in, but visitors correct a name at its end.
+    const input = field();
+    if (input?.autofocus && input.value === input.defaultValue) input.setSelectionRange(input.value.length, input.value.length);
 
-  const outage = document.getElementById("outage");
-  if (outage) recover("registering" in outage.dataset);
+    const outage = document.getElementById("outage");
+    if (outage) recover("registering" in outage.dataset);
+  }
+
+  document.addEventListener("submit", (event) => {
+    const form = event.target;
+    if (form !== field()?.form) return;
+    event.preventDefault();
+
+    sending?.abort();
+    sending = new AbortController();
+    setTimeout(showWaiting, NOTICE_AFTER_MS, form);
+    send(form, sending.signal);
+  });
+
+  initialize();
 })();

@@ -83,8 +83,11 @@
 
   async function load() {
     isLoading = true;
+    const shown = main();
     const page = await currentPage();
     isLoading = false;
+    // The form has replaced the page in the meantime.
+    if (main() !== shown) return listen();
     refreshedAt = performance.now();
     if (!page) return later(load, RETRY_MS);
     setClock(page);
@@ -211,7 +214,7 @@
   document.addEventListener("visibilitychange", listen);
   // A page that the browser restores from its back/forward cache has no connection.
   addEventListener("pageshow", (event) => event.persisted && listen());
-  document.addEventListener("recovered", begin);
+  document.addEventListener("pagereplaced", begin);
   addEventListener("pagehide", stop);
   begin();
 })();

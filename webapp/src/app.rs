@@ -71,7 +71,16 @@ impl App {
     pub(crate) async fn register(&self, typed: &str, submission: Submission) -> Result<Registered, Problem> {
         let name = parse_name(typed)?;
         let stored = StoredEntry::new(&name, self.clock.now(), &self.host, submission.id(&name));
-        match self.registry.register(&name, &stored).await {
+
+        let mut outcome = self.registry.register(&name, &stored).await;
+        if submission.is_unsure
+            && matches!(outcome, Err(StoreError::Refused(_)))
+            && let Some(earlier) = self.registry.read_outcome(&name, &stored).await
+        {
+            outcome = Ok(earlier);
+        }
+
+        match outcome {
             Ok(Registration::Created { entry, node }) => Ok(Registered { name, entry, node }),
             Ok(Registration::Taken(earlier)) => Err(Problem::Taken {
                 name,

@@ -4,12 +4,14 @@ use crate::app::App;
 use crate::clock::SystemClock;
 use crate::live::Names;
 use crate::registry::{CALL_TIMEOUT, Registry};
-use crate::server::{BindError, Server};
+use crate::server::{BindError, DRAIN_TIMEOUT, Server};
 use futures::future::BoxFuture;
 use kv_client::{Client, Config, Instance, LoginArgs, LoginError, Tls};
+use kv_serve::internals::shutdown_deadline;
 use kv_tls::address::{Address, AddressError};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// The service name under which web apps announce themselves.
@@ -18,6 +20,9 @@ const SERVICE: &str = "webapp";
 const AUTO: &str = "auto";
 /// The longest host name, as in DNS.
 const HOST_NAME_BYTES_MAX: usize = 253;
+/// How long the port stays open after the announcement is withdrawn. Balancers learn of that a moment later, and
+/// cannot repeat every request that meets a closing port.
+const WITHDRAWAL_DELAY: Duration = Duration::from_millis(200);
 
 /// Arguments of the web app.
 #[derive(Debug, Clone, clap::Args)]
@@ -153,16 +158,21 @@ async fn serve(args: Args, shutdown: BoxFuture<'_, ()>) -> Result<(), RunError> 
             .follow(client.clone(), stop.clone().cancelled_owned()),
     );
     let app = App::new(Registry::new(client), names, Arc::new(SystemClock), host).with_console(console);
+
+    let mut deadline = None;
     let stopping = async {
         shutdown.await;
+        deadline = Some(shutdown_deadline(DRAIN_TIMEOUT));
         // First, no new requests should arrive here, and open pages should connect to another instance.
         stop.cancel();
         if let Some(announced) = announced {
             let _ = announced.await;
+            tokio::time::sleep(WITHDRAWAL_DELAY).await;
         }
     };
     server.serve(app.router(), stopping).await;
     following.await?;
+    drop(deadline);
     tracing::info!("stopped");
     Ok(())
 }

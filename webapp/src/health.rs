@@ -7,9 +7,13 @@
 use crate::app::App;
 use crate::registry::StoreError;
 use axum::extract::State;
+use axum::response::IntoResponse;
 use http::HeaderName;
 use http::header::CONTENT_TYPE;
 use std::sync::Arc;
+
+/// Tells the balancer that slow requests never delay health checks, so an instance that misses them is frozen.
+const CONCURRENT: (&str, &str) = ("quorate-concurrent", "1");
 
 type Text = ([(HeaderName, &'static str); 1], String);
 
@@ -23,13 +27,13 @@ pub(crate) async fn livez() -> Text {
 }
 
 /// Reports that pages are served, and whether the store answers a linearizable read in time.
-pub(crate) async fn readyz(State(app): State<Arc<App>>) -> Text {
+pub(crate) async fn readyz(State(app): State<Arc<App>>) -> impl IntoResponse {
     let store = match app.registry.check().await {
         Ok(()) => "[+]store ok".to_owned(),
         Err(StoreError::NoQuorum(_)) => "[-]store has no majority (reported on pages)".to_owned(),
         Err(error) => format!("[-]store {error} (reported on pages)"),
     };
-    text(format!("[+]pages ok\n{store}\nok\n"))
+    ([CONCURRENT], text(format!("[+]pages ok\n{store}\nok\n")))
 }
 
 /// The request counts.

@@ -1,11 +1,12 @@
 //! Middleware for all requests.
 
 use crate::app::App;
+use crate::pages;
 use crate::problem::Problem;
 use axum::extract::{MatchedPath, Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
-use http::{HeaderName, HeaderValue, header};
+use http::{HeaderName, HeaderValue, Method, header};
 use kv_proto::origin;
 use std::sync::Arc;
 
@@ -62,6 +63,9 @@ pub(crate) async fn own_pages_only(State(app): State<Arc<App>>, request: Request
 pub(crate) async fn bound(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
     match app.slots.try_acquire() {
         Ok(_slot) => next.run(request).await,
+        Err(_) if request.method() == Method::POST && request.uri().path() == "/names" => {
+            pages::reject_as_busy(&app, request).await
+        }
         Err(_) => app.answer_problem(request.uri(), &Problem::Busy),
     }
 }

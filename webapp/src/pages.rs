@@ -57,8 +57,7 @@ impl Form {
     }
 
     fn action(&self) -> String {
-        self.submission
-            .map_or_else(|| "/names".to_owned(), Submission::action)
+        self.submission.unwrap_or_else(Submission::fresh).action()
     }
 }
 
@@ -252,11 +251,26 @@ pub(crate) async fn register(State(app): State<Arc<App>>, request: Request) -> R
     respond(&app, try_register(&app, request).await)
 }
 
-async fn try_register(app: &App, request: Request) -> Result<Response, Problem> {
+/// Answers `POST /names` on an overloaded instance. The page keeps the name and the ticket for another attempt.
+pub(crate) async fn reject_as_busy(app: &App, request: Request) -> Response {
+    let form = read_form(request).await.ok().map(|(typed, submission)| Form {
+        typed,
+        submission: Some(submission),
+        ..Form::default()
+    });
+    problem_with(app, &Problem::Busy, form)
+}
+
+async fn read_form(request: Request) -> Result<(String, Submission), Problem> {
     let submission = Submission::of_query(request.uri().query().unwrap_or_default());
     let body = body::read(request, "application/x-www-form-urlencoded").await?;
     let [typed] = fields(&body, ["name"]).map_err(Problem::BadForm)?;
-    let Registered { name, node, .. } = app.register(&typed.unwrap_or_default(), submission).await?;
+    Ok((typed.unwrap_or_default(), submission))
+}
+
+async fn try_register(app: &App, request: Request) -> Result<Response, Problem> {
+    let (typed, submission) = read_form(request).await?;
+    let Registered { name, node, .. } = app.register(&typed, submission).await?;
     let node = node.map(|id| format!("&node={id:x}")).unwrap_or_default();
     Ok(Redirect::to(&format!("/?registered={}{node}", encode(name.shown()))).into_response())
 }
@@ -269,7 +283,8 @@ pub(crate) async fn find(State(app): State<Arc<App>>, uri: Uri) -> Response {
 fn try_find(uri: &Uri) -> Result<Response, Problem> {
     let query = uri.query().unwrap_or_default().as_bytes();
     // A form that was not accepted leaves its submission in the address bar.
-    let [typed, ..] = fields(query, ["name", "ticket", "unsure"]).map_err(Problem::BadQuery)?;
+    let [typed, ..] =
+        fields(query, ["name", "ticket", "unsure", "quorate-resend"]).map_err(Problem::BadQuery)?;
     let Some(typed) = typed else {
         return Ok(Redirect::to("/").into_response());
     };

@@ -126,15 +126,20 @@ impl Registry {
             match self.attempt(name, stored).await {
                 Ok(registration) => return Ok(registration),
                 Err(StoreError::Corrupt(error)) => return Err(error),
-                // A store that has become full can still be read.
                 Err(StoreError::Refused(_)) => {
-                    if let Ok(Some(found)) = self.find(name).await {
-                        return Ok(whose(stored, found, None));
+                    if let Some(registration) = self.read_outcome(name, stored).await {
+                        return Ok(registration);
                     }
                 }
                 Err(error) => tracing::debug!(%error, "cannot determine the outcome of a registration yet"),
             }
         }
+    }
+
+    /// The outcome of an earlier attempt, if a read can tell it. A store that has become full can still be read.
+    pub(crate) async fn read_outcome(&self, name: &Name, stored: &StoredEntry) -> Option<Registration> {
+        let found = self.find(name).await.ok()??;
+        Some(whose(stored, found, None))
     }
 
     /// The name of a storage node, or its ID if the store does not tell.

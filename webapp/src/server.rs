@@ -3,8 +3,10 @@
 //! `kv_serve` limits connections, requests and idle times per client. `body` limits request bodies.
 
 use axum::Router;
+use futures::future::join_all;
 use http::Request;
 use hyper::body::Incoming;
+use kv_serve::internals::{FileBudget, bind_host};
 use kv_serve::{Clients, Port, Security, Sender, Timing};
 use std::future::Future;
 use std::io;
@@ -48,7 +50,8 @@ pub enum BindError {
 
 /// A bound port, ready to serve.
 pub struct Server {
-    listener: TcpListener,
+    /// One for each address of the host, and at least one.
+    listeners: Vec<TcpListener>,
 }
 
 impl Server {
@@ -57,8 +60,8 @@ impl Server {
     /// # Errors
     /// [`BindError`]
     pub async fn bind(address: &str) -> Result<Server, BindError> {
-        match TcpListener::bind(address).await {
-            Ok(listener) => Ok(Server { listener }),
+        match bind_host(address).await {
+            Ok(listeners) => Ok(Server { listeners }),
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => Err(BindError::Taken {
                 address: address.to_owned(),
             }),
@@ -74,17 +77,22 @@ impl Server {
     /// # Errors
     /// The error returned by the system.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
+        self.listeners[0].local_addr()
     }
 
     /// Serves until `shutdown` resolves. Then stops accepting connections, lets requests in flight finish, and
     /// returns after `DRAIN_TIMEOUT` at the latest.
     pub async fn serve(self, router: Router, shutdown: impl Future<Output = ()> + Send) {
-        let connections_max = kv_serve::raise_open_files().saturating_sub(OWN_FILES);
+        let budget = FileBudget {
+            connections_max: CONNECTIONS_MAX,
+            per_connection: 1,
+            reserved: OWN_FILES,
+        };
+        let connections_max = budget.connection_limit(kv_serve::raise_open_files());
         let stop = CancellationToken::new();
         let port = Port {
             security: Security::Plain,
-            clients: Clients::new(connections_max.clamp(1, CONNECTIONS_MAX), REQUESTS_MAX),
+            clients: Clients::new(connections_max, REQUESTS_MAX),
             timing: Timing::default(),
             window_bytes: WINDOW_BYTES,
             stop: stop.clone(),
@@ -104,6 +112,10 @@ impl Server {
             shutdown.await;
             stop.cancel();
         };
-        tokio::join!(port.serve(self.listener, connect), stopping);
+        let serving = self
+            .listeners
+            .into_iter()
+            .map(|listener| port.clone().serve(listener, connect.clone()));
+        tokio::join!(join_all(serving), stopping);
     }
 }

@@ -1,5 +1,5 @@
-//! Recognizes a form that is sent more than once, after an outage or by a second click, so that visitors are not told that their own
-//! name is taken.
+//! Recognizes a form that is sent more than once, by the balancer, the page's script or a second click, so that
+//! visitors are not told that their own name is taken.
 //!
 //! This state travels in the query of the form's address, which instances of earlier releases ignore. They would reject a hidden field.
 
@@ -36,10 +36,11 @@ impl Submission {
         submission
     }
 
-    /// The address of a form that continues this submission.
+    /// The address of a form that continues this submission. `quorate-resend` allows the balancer to send the form
+    /// to a second instance, and names the parameter that it must add then.
     pub(crate) fn action(self) -> String {
         let unsure = if self.is_unsure { "&unsure=1" } else { "" };
-        format!("/names?ticket={:032x}{unsure}", self.ticket)
+        format!("/names?ticket={:032x}&quorate-resend=unsure{unsure}", self.ticket)
     }
 
     /// The id of the registration. Ids are part of the keys of the list, so they must differ even if a client uses one ticket for two names.

@@ -189,6 +189,23 @@ async fn pages_that_time_out_explain_it_and_reload_without_scripts() {
 }
 
 #[tokio::test]
+async fn a_resent_form_is_confirmed_although_the_store_has_become_full() {
+    let (store, web) = start().await;
+    assert_eq!(web.submit_to("/names?ticket=1", "Ada").await.status(), 303);
+
+    store.next_txn(Fault::NoSpace);
+    assert_eq!(
+        web.submit_to("/names?ticket=1&unsure=1", "Ada").await.status(),
+        303
+    );
+    store.next_txn(Fault::NoSpace);
+    assert_eq!(
+        web.submit_to("/names?ticket=2&unsure=1", "Ada").await.status(),
+        409
+    );
+}
+
+#[tokio::test]
 async fn a_full_store_refuses() {
     let (store, web) = start().await;
     store.next_txn(Fault::NoSpace);
@@ -237,6 +254,12 @@ async fn excess_requests_are_rejected_at_once() {
     let (stuck, go) = stuck_registration(&store, &web).await;
     assert_eq!(code(&web.json("/api/names").await), (503, "busy"));
     assert_eq!(web.page("/").await.0, 503);
+    let (status, page) = read(web.submit_to("/names?ticket=abc", "Grace").await).await;
+    assert_eq!(status, 503);
+    assert!(
+        page.contains("value=\"Grace\"") && page.contains("0abc&"),
+        "{page}"
+    );
     assert_eq!(web.page("/livez").await.0, 200, "health checks are not limited");
     go.notify_one();
     assert_eq!(stuck.await.unwrap().0, 201);

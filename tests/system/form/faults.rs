@@ -1,0 +1,82 @@
+//! A browser registers names while web apps and the balancer fail.
+
+use quorate_browser::Browser;
+use rustix::process::Signal;
+
+use crate::harness::{DEADLINE, System, eventually};
+
+async fn open(has_scripts: bool) -> (System, Browser) {
+    let browser = Browser::open(900, has_scripts).await;
+    // Only the health checks can end a request to a frozen web app before the test gives up.
+    let flags = [
+        "--check-timeout=2s",
+        "--response-timeout=10m",
+        "--drain-timeout=10m",
+    ];
+    let system = System::start_with_balancer_flags(1, &flags).await;
+    until_usable(&system, 2).await;
+
+    browser.go(&system.site()).await;
+    browser.sees("No names yet").await;
+    (system, browser)
+}
+
+async fn until_usable(system: &System, wanted: u64) {
+    eventually("usable web apps", || async {
+        let (_, usable) = system.web_apps().await?;
+        (usable == wanted)
+            .then_some(())
+            .ok_or(format!("{usable} of {wanted}"))
+    })
+    .await;
+}
+
+async fn register(browser: &Browser, name: &str) {
+    browser.fill("Your name", &[("name", name)]).await;
+    browser.sees(&format!("{name} is registered")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_page_resends_a_name_until_the_balancer_is_back() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let (mut system, browser) = open(true).await;
+
+    // The live list and the watches of the web apps are open, and must not delay the exit.
+    assert!(system.balancer.terminate(DEADLINE).await.success());
+    browser.fill("Your name", &[("name", "Ada")]).await;
+    browser.sees("Not confirmed yet").await;
+
+    system.balancer.start_again();
+    browser.sees("Ada is registered").await;
+    assert_eq!(system.browser().names().await.unwrap(), ["Ada"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_form_without_scripts_survives_frozen_and_dead_web_apps() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let (mut system, browser) = open(false).await;
+
+    // Round-robin sends one of two names to the frozen instance.
+    system.web[0].signal(Signal::STOP);
+    register(&browser, "Ada").await;
+    register(&browser, "Grace").await;
+
+    system.web[0].kill();
+    system.web[1].kill();
+    browser.fill("Your name", &[("name", "Kurt Gödel")]).await;
+    browser.sees("This page has kept what you entered").await;
+
+    until_usable(&system, 0).await;
+    system.web[0].start_again();
+    until_usable(&system, 1).await;
+    browser.press("Try again").await;
+    browser.sees("Kurt Gödel is registered").await;
+    assert_eq!(
+        system.browser().names().await.unwrap(),
+        ["Kurt Gödel", "Grace", "Ada"]
+    );
+}
