@@ -103,23 +103,27 @@ async fn error_responses_do_not_eject_a_node() {
     assert_eq!(rig.pool(Kind::Node).backends[0].state, State::Up);
 }
 
-#[tokio::test]
-async fn an_instance_with_many_slow_pages_is_ejected_but_serves_if_it_is_the_last() {
-    for (ejection, state) in [
-        (LONG, State::Ejected),
-        (Duration::from_millis(50), State::HalfOpen),
-    ] {
-        let sites = [site().await];
-        let rig = start(Kind::Web, &sites, ejection).await;
-        for page in 'a'..='e' {
-            rig.time_out(&sites[0], get(&format!("/slow/{page}"))).await;
-        }
-        rig.until(Kind::Web, "ejected", |pool| pool.backends[0].state == state)
-            .await;
-
-        assert_eq!(rig.http1(Kind::Web, get("/")).await.0.status(), 200);
-        assert_eq!(rig.pool(Kind::Web).backends[0].state, State::Up);
+async fn serves_after_five_slow_pages(ejection: Duration, state: State) {
+    let sites = [site().await];
+    let rig = start(Kind::Web, &sites, ejection).await;
+    for page in 'a'..='e' {
+        rig.time_out(&sites[0], get(&format!("/slow/{page}"))).await;
     }
+    rig.until(Kind::Web, "ejected", |pool| pool.backends[0].state == state)
+        .await;
+
+    assert_eq!(rig.http1(Kind::Web, get("/")).await.0.status(), 200);
+    assert_eq!(rig.pool(Kind::Web).backends[0].state, State::Up);
+}
+
+#[tokio::test]
+async fn an_ejected_instance_serves_if_it_is_the_last() {
+    serves_after_five_slow_pages(LONG, State::Ejected).await;
+}
+
+#[tokio::test]
+async fn an_instance_that_has_recovered_is_used_again_after_a_trial() {
+    serves_after_five_slow_pages(Duration::from_millis(50), State::HalfOpen).await;
 }
 
 #[tokio::test]

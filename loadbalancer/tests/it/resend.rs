@@ -78,13 +78,14 @@ async fn response_after_freeze(target: &str, is_concurrent: bool) -> String {
     let mut config = config();
     config.check.timeout = Duration::from_millis(500);
     let rig = Rig::start(config).await;
-    rig.names.set("apps", [frozen.addr]);
+    healthy.ready.store(503, SeqCst);
+    rig.names.set("apps", [frozen.addr, healthy.addr]);
     rig.until_usable(Kind::Web, 1).await;
 
     let response = tokio::spawn(http1(rig.addr(Kind::Web), form(target, "a=b")));
     rig.until(Kind::Web, "the form arrives", |_| frozen.count() == 1)
         .await;
-    rig.names.set("apps", [frozen.addr, healthy.addr]);
+    healthy.ready.store(200, SeqCst);
     rig.until_usable(Kind::Web, 2).await;
 
     frozen.ready.store(SILENT, SeqCst);
