@@ -74,7 +74,7 @@ impl App {
 
         let mut outcome = self.registry.register(&name, &stored).await;
         if submission.is_unsure
-            && matches!(outcome, Err(StoreError::Refused(_)))
+            && matches!(outcome, Err(StoreError::Refused(_) | StoreError::Exhausted(_)))
             && let Some(earlier) = self.registry.read_outcome(&name, &stored).await
         {
             outcome = Ok(earlier);

@@ -113,6 +113,8 @@ struct EntryPage<'a> {
 #[template(path = "outage.html")]
 struct OutagePage<'a> {
     shell: Shell<'a>,
+    /// The store's message, if it answers but has reached a limit.
+    limit: Option<&'a str>,
     /// The registration that waits for the store.
     submission: Option<Submission>,
     form: Option<Form>,
@@ -361,12 +363,19 @@ fn form_after(problem: &Problem) -> Option<Form> {
 fn problem_with(app: &App, problem: &Problem, form: Option<Form>) -> Response {
     let (status, _) = problem.status_and_code();
     let shell = app.shell();
-    let mut response = if matches!(problem, Problem::Store { error, .. } if error.is_outage()) {
+    let mut response = if let Problem::Store { error, .. } = problem
+        && error.is_outage()
+    {
+        let limit = match error {
+            StoreError::Exhausted(message) => Some(message.as_str()),
+            _ => None,
+        };
         let submission = form.as_ref().and_then(|form| form.submission);
         render(
             status,
             &OutagePage {
                 shell,
+                limit,
                 submission,
                 form,
             },

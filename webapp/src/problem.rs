@@ -131,7 +131,7 @@ impl Problem {
                 ..
             } => (StatusCode::SERVICE_UNAVAILABLE, "no_quorum"),
             Problem::Store {
-                error: StoreError::Refused(_),
+                error: StoreError::Refused(_) | StoreError::Exhausted(_),
                 ..
             } => (StatusCode::SERVICE_UNAVAILABLE, "store_refused"),
             Problem::Store {
@@ -157,7 +157,9 @@ fn store_message(error: &StoreError) -> String {
         StoreError::NoQuorum(_) => {
             "the store has no majority right now; nothing was stored; try again".to_owned()
         }
-        StoreError::Refused(why) => format!("the store rejected the request ({why}); nothing was stored"),
+        StoreError::Refused(why) | StoreError::Exhausted(why) => {
+            format!("the store rejected the request ({why}); nothing was stored")
+        }
         StoreError::Timeout(_) => {
             "the store did not answer in time; nothing was changed; try again".to_owned()
         }

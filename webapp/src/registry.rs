@@ -12,7 +12,7 @@
 use crate::entry::{BadEntry, Entry, StoredEntry};
 use crate::keys::{BY_NAME, name_key};
 use crate::name::Name;
-use kv_client::{Client, Error};
+use kv_client::{Client, Code, Error};
 use kv_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kv_proto::etcdserverpb::request_op::Request as Op;
 use kv_proto::etcdserverpb::response_op::Response as OpResponse;
@@ -52,9 +52,12 @@ pub(crate) enum StoreError {
     /// No majority of the store could be reached; nothing was stored.
     #[error("no quorum: {0}")]
     NoQuorum(String),
-    /// The store rejected the request, for example because it is full; nothing was stored.
+    /// The store rejected the request, for example for lack of a permission; nothing was stored.
     #[error("refused: {0}")]
     Refused(String),
+    /// The store is out of space or at another limit, which can pass; nothing was stored.
+    #[error("refused: {0}")]
+    Exhausted(String),
     /// A read took too long; nothing has changed.
     #[error("timed out: {0}")]
     Timeout(String),
@@ -67,11 +70,14 @@ pub(crate) enum StoreError {
 }
 
 impl StoreError {
-    /// Whether the store gave no answer, so that waiting can help.
+    /// Whether the store is unavailable for now, so that waiting can help.
     pub(crate) fn is_outage(&self) -> bool {
         matches!(
             self,
-            StoreError::NoQuorum(_) | StoreError::Timeout(_) | StoreError::OutcomeUnknown(_)
+            StoreError::NoQuorum(_)
+                | StoreError::Timeout(_)
+                | StoreError::OutcomeUnknown(_)
+                | StoreError::Exhausted(_)
         )
     }
 }
@@ -126,7 +132,7 @@ impl Registry {
             match self.attempt(name, stored).await {
                 Ok(registration) => return Ok(registration),
                 Err(StoreError::Corrupt(error)) => return Err(error),
-                Err(StoreError::Refused(_)) => {
+                Err(StoreError::Refused(_) | StoreError::Exhausted(_)) => {
                     if let Some(registration) = self.read_outcome(name, stored).await {
                         return Ok(registration);
                     }
@@ -290,6 +296,10 @@ fn whose(ours: &StoredEntry, found: StoredEntry, node: Option<u64>) -> Registrat
 /// Converts the client's errors. Unknown ones are treated as the worst case, an unknown outcome.
 fn of_client(error: Error) -> StoreError {
     match error {
+        Error::Rejected {
+            code: Code::ResourceExhausted,
+            message,
+        } => StoreError::Exhausted(message),
         Error::Rejected { message, .. } => StoreError::Refused(message),
         Error::NoQuorum { message } => StoreError::NoQuorum(message),
         Error::Timeout { message } => StoreError::Timeout(message),

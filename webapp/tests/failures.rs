@@ -206,6 +206,27 @@ async fn a_resent_form_is_confirmed_although_the_store_has_become_full() {
 }
 
 #[tokio::test]
+async fn a_form_waits_for_space_and_names_the_cause() {
+    let (store, web) = start().await;
+    for (action, outcome) in [
+        ("/names", "Nothing was stored"),
+        ("/names?unsure=1", "is not confirmed yet"),
+    ] {
+        store.next_txn(Fault::NoSpace);
+        let (status, page) = read(web.submit_to(action, "Ada").await).await;
+        assert_eq!(status, 503);
+        for expected in [
+            outcome,
+            "data-registering",
+            "database space exceeded",
+            "value=\"Ada\"",
+        ] {
+            assert!(page.contains(expected), "{expected}: {page}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_full_store_refuses() {
     let (store, web) = start().await;
     store.next_txn(Fault::NoSpace);
