@@ -65,6 +65,8 @@ pub(crate) struct LastCheck {
     pub latency: Duration,
     /// When it ended.
     pub at: Instant,
+    /// Whether an HTTP response arrived, with any status.
+    pub has_response: bool,
     /// Whether the response declared that slow requests never delay health checks.
     pub is_concurrent: bool,
 }

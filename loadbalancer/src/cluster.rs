@@ -2,8 +2,8 @@
 //! different stores.
 //!
 //! The cluster of the first healthy seed is chosen. Until a node is healthy, the choice is provisional, and follows the
-//! largest number of seeds. Another cluster takes over once no node of the chosen one is up, if it has a majority of the
-//! seeds, as after a restore, or if no seed belongs to the chosen one any more. A node's cluster id is compared before its
+//! largest number of seeds. Another cluster takes over if it has a majority of the seeds and no node of the chosen one
+//! responds, or if the chosen one has neither a seed nor a node that is up. A node's cluster id is compared before its
 //! first successful health check counts, so nodes of other clusters never get a request.
 
 use parking_lot::Mutex;
@@ -78,7 +78,12 @@ impl Cluster {
         let is_kept = match (choice.id, favorite) {
             (Some(_), None) => own.next().is_some(),
             (Some(id), Some(favorite)) if choice.is_confirmed => {
-                let is_outvoted = count(&seeds, id) == 0 || count(&seeds, favorite) * 2 > seeds.len();
+                // A survivor without a quorum may have the only data, while wiped nodes have formed an empty cluster.
+                let has_survivor = own
+                    .clone()
+                    .any(|(backend, _)| backend.last_check().is_some_and(|check| check.has_response));
+                let has_majority = count(&seeds, favorite) * 2 > seeds.len();
+                let is_outvoted = count(&seeds, id) == 0 || (has_majority && !has_survivor);
                 !is_outvoted || own.any(|(backend, _)| backend.state().0 != State::Down)
             }
             _ => false,
@@ -111,7 +116,7 @@ fn judge(backend: &Backend, served: Option<u64>, is_new_id: bool) -> bool {
             cluster_id = %format_args!("{reported:x}"),
             served = %format_args!("{served:x}"),
             "the node belongs to another cluster: sending it no requests. That cluster takes over once it has most of the \
-             seeds and the served one is down"
+             seeds and no node of the served one responds"
         );
     }
     changed

@@ -359,6 +359,7 @@ mod tests {
                 text: String::new(),
                 latency: Duration::ZERO,
                 at: Instant::now(),
+                has_response: true,
                 is_concurrent: false,
             };
             backend.checked(check);

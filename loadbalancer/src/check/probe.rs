@@ -85,6 +85,7 @@ impl Probe {
 
     pub(super) async fn run(&mut self, timeout: Duration) -> LastCheck {
         let started = Instant::now();
+        let mut has_response = false;
         let mut is_concurrent = false;
         let (good, text, ended) = if self.dial.protocol == Protocol::Grpc {
             let verdict = tokio::time::timeout(timeout, ask_grpc(&self.dial, timeout)).await;
@@ -95,6 +96,7 @@ impl Probe {
             match self.ask_http(started + timeout).await {
                 Ok(Some(answer)) => {
                     let (good, text) = self.judge(&answer);
+                    has_response = true;
                     is_concurrent = answer.is_concurrent;
                     (good, text, answer.at)
                 }
@@ -111,6 +113,7 @@ impl Probe {
             text,
             latency: ended - started,
             at: ended,
+            has_response,
             is_concurrent,
         }
     }

@@ -273,6 +273,17 @@ async fn a_cluster_with_most_seeds_takes_over_only_from_one_that_is_down() {
     })
     .await;
 
+    old.ready.store(503, std::sync::atomic::Ordering::SeqCst);
+    rig.until(Kind::Node, "ten failed checks", |pool| {
+        pool.backends.iter().any(|b| b.checks_failed >= 10)
+    })
+    .await;
+    assert_eq!(
+        rig.pool(Kind::Node).usable,
+        0,
+        "a node without a quorum still has the data"
+    );
+
     old.kill();
     rig.until_usable(Kind::Node, 2).await;
 }

@@ -215,6 +215,7 @@ mod tests {
         );
         backend.set_name(Some("<b>\u{202e}web".to_owned()));
         backend.checked(LastCheck {
+            has_response: true,
             is_concurrent: false,
             good: true,
             text: "<script>&".to_owned(),
