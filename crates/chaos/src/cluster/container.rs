@@ -109,7 +109,12 @@ impl Container {
         Ok(())
     }
 
-    /// Restarts the container.
+    /// Stops the container with SIGTERM, and starts it again at once.
+    pub(super) fn restart(&self, within_s: u64) -> anyhow::Result<()> {
+        run(&["docker", "restart", "-t", &within_s.to_string(), &self.id]).map(drop)
+    }
+
+    /// Starts a container that has stopped.
     pub(crate) fn start(&self) -> anyhow::Result<()> {
         run(&["docker", "start", &self.id]).map(drop)
     }

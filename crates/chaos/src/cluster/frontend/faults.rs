@@ -76,7 +76,8 @@ impl Servers {
     pub(crate) async fn kill_balancer(&mut self, hold: Duration) -> anyhow::Result<()> {
         self.balancer.kill().await?;
         sleep(hold).await;
-        self.start_balancer()?;
+        self.balancer.start()?;
+        self.check_balancer_address()?;
 
         // The return of the clients is part of the fault.
         sleep(hold).await;
@@ -85,14 +86,13 @@ impl Servers {
 
     /// Stops the balancer with SIGTERM, and starts it as soon as it has exited.
     pub(crate) async fn restart_balancer(&mut self, hold: Duration) -> anyhow::Result<()> {
-        self.balancer.terminate().await?;
-        self.start_balancer()?;
+        self.balancer.restart().await?;
+        self.check_balancer_address()?;
         sleep(hold).await;
         Ok(())
     }
 
-    fn start_balancer(&mut self) -> anyhow::Result<()> {
-        self.balancer.start()?;
+    fn check_balancer_address(&self) -> anyhow::Result<()> {
         if let Runner::Container(container) = &self.balancer.runner {
             let moved = "the balancer has restarted with another address: publish its three ports on fixed ports of the host";
             ensure!(Urls::of(container)? == self.urls, Obstacle(moved.to_owned()));

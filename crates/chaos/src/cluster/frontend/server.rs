@@ -71,6 +71,20 @@ impl Server {
         stopped.with_context(|| format!("cannot stop {}", self.name))
     }
 
+    /// Sends SIGTERM, and starts the server as soon as it has exited.
+    pub(super) async fn restart(&mut self) -> anyhow::Result<()> {
+        let Runner::Container(container) = &self.runner else {
+            self.terminate().await?;
+            return self.start();
+        };
+
+        // With separate commands to stop and to start it, their own startup would count as downtime.
+        self.state = State::Down;
+        container.restart(STOP_WITHIN.as_secs())?;
+        self.state = State::Up;
+        Ok(())
+    }
+
     /// Starts a server that is down.
     pub(super) fn start(&mut self) -> anyhow::Result<()> {
         match &mut self.runner {
