@@ -146,7 +146,7 @@ impl Settings {
             }
             search.begin(found_by, &pool, &routes, &stop);
             pools.push(StatsPool {
-                pool,
+                pool: Arc::clone(&pool),
                 listen,
                 routes: Arc::clone(&routes),
                 is_secure,
@@ -155,7 +155,7 @@ impl Settings {
                 .with_cache(search.settings.has_cache)
                 .with_service_health(&health)
                 .behind(search.settings.trusted_proxies.clone());
-            let started = Some(ProxyListener::start(port, listener, proxy));
+            let started = Some(ProxyListener::start(port, listener, proxy, pool));
             match kind {
                 Kind::Node => nodes = started,
                 Kind::Web => web = started,

@@ -6,27 +6,34 @@ use std::time::Duration;
 use kv_serve::{Port, Sender};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::backend::Kind;
+use crate::pool::Pool;
 use crate::proxy::Proxy;
 use crate::visitor::Visitor;
 
 /// How long streams continue after their port has closed. In that time, a call for a free lock finishes, and clients
 /// of HTTP/2 learn that they must resume on another connection.
 const STREAM_GRACE: Duration = Duration::from_millis(50);
+/// How long clients of the store have to read their last responses and disconnect. A frozen client never does, and
+/// the site stays closed until the balancer has exited.
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A running listener for clients.
 #[derive(Debug)]
 pub(crate) struct ProxyListener {
     proxy: Arc<Proxy>,
+    pool: Arc<Pool>,
     stop: CancellationToken,
     /// Returns whether all requests finished.
     task: JoinHandle<bool>,
 }
 
 impl ProxyListener {
-    pub(crate) fn start(port: Port, listener: TcpListener, proxy: Proxy) -> Self {
+    pub(crate) fn start(port: Port, listener: TcpListener, proxy: Proxy, pool: Arc<Pool>) -> Self {
         let proxy = Arc::new(proxy);
         let stop = port.stop.clone();
 
@@ -39,7 +46,12 @@ impl ProxyListener {
                 async move { connection.0.handle(request, &connection.1).await }
             }
         }));
-        ProxyListener { proxy, stop, task }
+        ProxyListener {
+            proxy,
+            pool,
+            stop,
+            task,
+        }
     }
 
     /// Closes the port, ends streams, and waits for the other requests. Returns whether they finished in time.
@@ -50,12 +62,25 @@ impl ProxyListener {
         }
 
         self.proxy.end_streams();
-        if let Ok(finished) = timeout_at(deadline, &mut self.task).await {
-            return finished.unwrap_or(false);
-        }
+        let finished = tokio::select! {
+            finished = &mut self.task => return finished.unwrap_or(false),
+            () = until_idle(&self.pool), if self.pool.kind == Kind::Node => true,
+            () = sleep_until(deadline) => false,
+        };
 
-        tracing::warn!("the drain timeout has passed; closing the remaining connections");
+        tracing::warn!(finished, "closing the remaining connections");
         self.task.abort();
-        self.task.await.unwrap_or(false)
+        self.task.await.unwrap_or(finished)
+    }
+}
+
+/// Resolves once no request has been in flight for [`DISCONNECT_TIMEOUT`].
+async fn until_idle(pool: &Pool) {
+    let mut idle_since = Instant::now();
+    while idle_since.elapsed() < DISCONNECT_TIMEOUT {
+        sleep(POLL_INTERVAL).await;
+        if pool.in_flight() > 0 {
+            idle_since = Instant::now();
+        }
     }
 }

@@ -295,9 +295,9 @@ impl Picker<'_> {
         }
     }
 
-    /// Whether a usable backend has not been tried yet.
+    /// Whether a usable backend that answered its last check has not been tried yet.
     pub(crate) fn has_usable(&self) -> bool {
-        self.mask(Backend::is_usable) != 0
+        self.mask(|backend| backend.is_usable() && backend.suspicion() == Suspicion::None) != 0
     }
 
     /// The least suspect of the backends that can be tried if none is usable.

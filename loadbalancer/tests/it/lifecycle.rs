@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use loadbalancer::{Balancer, Kind};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::support::*;
 
@@ -175,4 +176,17 @@ async fn a_request_right_after_the_start_waits_for_discovery() {
 
     rig.names.set("apps", [app.addr]);
     assert_eq!(response.await.unwrap().1, "app:");
+}
+
+#[tokio::test]
+async fn a_frozen_client_of_the_store_does_not_use_up_the_drain_timeout() {
+    let rig = Rig::start(config()).await;
+    let mut client = tokio::net::TcpStream::connect(rig.addr(Kind::Node))
+        .await
+        .unwrap();
+    let preface_and_settings = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    client.write_all(preface_and_settings).await.unwrap();
+    client.read_u8().await.unwrap();
+
+    assert!(rig.balancer.shutdown().await);
 }
