@@ -15,6 +15,7 @@
 
   // Cancels the latest submission when the visitor makes another one.
   let sending = null;
+  let shownAddress = location.pathname + location.search;
 
   // The random part keeps waiting visitors from all returning at once.
   /** @param {number} ms */
@@ -51,6 +52,7 @@
     const current = address.href;
     address.searchParams.set("unsure", "1");
     form.action = address.href;
+    history.replaceState({ name: field().value, action: form.action }, "");
     return current;
   }
 
@@ -75,7 +77,12 @@
   /** @param {HTMLFormElement} form */
   function showWaiting(form) {
     const notice = form.querySelector(".sending");
-    if (notice) notice.textContent = "Not confirmed yet. Leave this page open: it keeps trying.";
+    if (!notice?.isConnected) return;
+
+    // The confirmation of the previous name could be taken for that of this one.
+    document.getElementById("confirmation")?.toggleAttribute("hidden", true);
+    notice.className = "sending notice waiting";
+    notice.textContent = "Not confirmed yet. Leave this page open: it keeps trying.";
   }
 
   /**
@@ -84,7 +91,8 @@
    */
   function showResult(response, page) {
     sending = null;
-    history.replaceState(null, "", response.redirected ? response.url : "/");
+    if (!page.querySelector("[data-registering]")) history.replaceState(null, "");
+    if (response.redirected) history.pushState(null, "", response.url);
     replacePage(page);
     field()?.focus();
     // Screen readers announce a new page only after a navigation. A confirmation is read with the field.
@@ -97,6 +105,7 @@
     // The parser treats these as on a page without scripts.
     for (const element of page.querySelectorAll("noscript")) element.remove();
 
+    shownAddress = location.pathname + location.search;
     document.title = page.title;
     document.documentElement.dataset.now = page.documentElement.dataset.now ?? "";
     document.querySelector(".host").replaceWith(page.querySelector(".host"));
@@ -163,5 +172,14 @@
     send(form, sending.signal);
   });
 
+  addEventListener("popstate", () => {
+    if (location.pathname + location.search !== shownAddress) location.reload();
+  });
+
+  // A reload keeps a name that is not confirmed yet, and its ticket.
+  if (history.state?.action && field()) {
+    field().value = history.state.name;
+    field().form.action = history.state.action;
+  }
   initialize();
 })();

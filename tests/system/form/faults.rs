@@ -51,6 +51,11 @@ async fn the_page_resends_a_name_until_the_balancer_is_back() {
     system.balancer.start_again();
     browser.sees("Ada is registered").await;
     assert_eq!(system.browser().names().await.unwrap(), ["Ada"]);
+
+    browser.run("history.back()").await;
+    browser
+        .finds("//main[not(*[@id='confirmation'])]//td[.='Ada']")
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
