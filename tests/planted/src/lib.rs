@@ -20,7 +20,7 @@ pub struct Mistake {
 }
 
 /// The mistakes within one cluster.
-pub const MISTAKES: [Mistake; 32] = [
+pub const MISTAKES: [Mistake; 37] = [
     mistake(
         "ack-before-sync",
         "the log reports a batch as durable before it is synced",
@@ -181,6 +181,31 @@ pub const MISTAKES: [Mistake; 32] = [
         "the status says nothing about members whose histories have forked",
         "Quorate at release 0.1.3",
     ),
+    mistake(
+        "replaced-members-serve",
+        "members that a recovery gave up keep serving beside their successor",
+        "Quorate at release 0.1.4",
+    ),
+    mistake(
+        "stale-flags-surveyed",
+        "a member compares its log with any node that its flags name, even outside its cluster",
+        "Quorate at release 0.1.4",
+    ),
+    mistake(
+        "empty-founder-serves",
+        "a sole founder without data serves at once, although its old cluster is calling",
+        "Quorate at release 0.1.4",
+    ),
+    mistake(
+        "unknown-terms-differ",
+        "terms that a member has no record of count as evidence of a fork",
+        "Quorate at release 0.1.4",
+    ),
+    mistake(
+        "copy-displaces-member",
+        "a second process with a member's identity takes its place while the member responds",
+        "Quorate at release 0.1.4",
+    ),
 ];
 
 /// Mistakes of the archive and of failover, which need the simulation of several sites.
@@ -282,6 +307,11 @@ pub fn flag_for(mistake: &str) -> Option<&'static str> {
         "terms-trusted" | "starting-node-votes" | "stranger-stops-majority" | "fork-unreported" => {
             Some("--restores")
         }
+        "replaced-members-serve" => Some("--restores=recovery"),
+        "stale-flags-surveyed" => Some("--restores=moved-cluster"),
+        "empty-founder-serves" => Some("--restores=empty-founder"),
+        "unknown-terms-differ" => Some("--restores=missed-terms"),
+        "copy-displaces-member" => Some("--restores=second-process"),
         _ => None,
     }
 }
