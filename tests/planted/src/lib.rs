@@ -305,7 +305,7 @@ pub fn flag_for(mistake: &str) -> Option<&'static str> {
         "openraft-times-elections" => Some("--busy"),
         "useless-leader-stays" => Some("--outage"),
         "terms-trusted" | "starting-node-votes" | "stranger-stops-majority" | "fork-unreported" => {
-            Some("--restores")
+            Some("--restores=disks")
         }
         "replaced-members-serve" => Some("--restores=recovery"),
         "stale-flags-surveyed" => Some("--restores=moved-cluster"),
