@@ -28,7 +28,7 @@ impl Site<'_> {
     }
 
     /// Copies the disk of a single node, and starts it again.
-    async fn copy_disk(&mut self, to: &str) {
+    pub(super) async fn copy_disk(&mut self, to: &str) {
         self.stop().await;
         let mut copy = std::process::Command::new("cp");
         copy.arg("-a").arg(&self.cluster.members[0].data_dir).arg(to);
@@ -37,14 +37,14 @@ impl Site<'_> {
     }
 
     /// Stops a single node, and puts such a copy back.
-    async fn put_disk_back(&mut self, from: &str) {
+    pub(super) async fn put_disk_back(&mut self, from: &str) {
         self.stop().await;
         let dir = &self.cluster.members[0].data_dir;
         std::fs::remove_dir_all(dir).unwrap();
         std::fs::rename(from, dir).unwrap();
     }
 
-    async fn warns(&self, words: &str) {
+    pub(super) async fn warns(&self, words: &str) {
         eventually(words, || async {
             let (cluster, _) = self
                 .client
