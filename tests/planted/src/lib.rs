@@ -209,7 +209,7 @@ pub const MISTAKES: [Mistake; 37] = [
 ];
 
 /// Mistakes of the archive and of failover, which need the simulation of several sites.
-pub const OF_SITES: [Mistake; 17] = [
+pub const OF_SITES: [Mistake; 18] = [
     mistake(
         "conflict-counts-as-stored",
         "a merge deletes its parts after a 409, as if the merged object existed",
@@ -294,6 +294,11 @@ pub const OF_SITES: [Mistake; 17] = [
         "promotion-misses-new-timeline",
         "a forced promotion does not check whether the source has begun another timeline",
         "Quorate before release 0.1.2",
+    ),
+    mistake(
+        "source-rollback-forgotten",
+        "a standby does not store that its primary was behind it, and is later seeded from it",
+        "Quorate at release 0.1.4",
     ),
 ];
 
