@@ -124,6 +124,7 @@ pub mod internals {
         },
         node::change_stream::{CopyOptions, Upstream},
         runtime::{resources::Resources, urls::listen as listen_urls},
+        startup::recover::rebuild::recovered_identity,
         startup::running::{lifecycle::run, open, rejoins_after, without_ports},
         startup::salvage::{Args as SalvageArgs, run as salvage},
         telemetry::audit::AuditOptions,

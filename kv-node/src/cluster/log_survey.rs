@@ -2,6 +2,9 @@
 //!
 //! A rejected call makes both members ask the others for their summaries. A node also stores the address of a caller with a conflicting log,
 //! because an initial member that has lost its disk knows none of the members that joined later.
+//!
+//! A cluster ID does not prove membership: wiped machines derive the old IDs from their flags. A node with a conflicting log is therefore
+//! ignored as an outsider, unless it is a stored member, or has joined a cluster in which this node has run.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -19,6 +22,7 @@ use crate::{
             term_history::TermHistory,
         },
     },
+    data_dir::identity::Identity,
     format::types::LogSummary,
     runtime::blocking::block_in_place,
 };
@@ -96,6 +100,35 @@ pub(crate) fn add_while_starting(calls: Calls, history: &TermHistory, local: &Ar
     })
 }
 
+/// Asks a single node for the summary of its log, without starting a comparison there.
+pub(crate) async fn fetch_summary(
+    client: &ControlClient,
+    cluster_id: u64,
+    url: &str,
+    limit: Duration,
+) -> Option<LogSummary> {
+    fetch_report(client, cluster_id, url, limit).await.ok()??.log
+}
+
+async fn fetch_report(
+    client: &ControlClient,
+    cluster_id: u64,
+    url: &str,
+    limit: Duration,
+) -> Result<Option<LogReport>, ControlError> {
+    client
+        .call(
+            url,
+            CALL,
+            &Question {
+                cluster_id,
+                url: None,
+            },
+            limit,
+        )
+        .await
+}
+
 /// Asks the members that this node knows, and the nodes that its flags name: an older copy of a disk does not know the later members.
 #[derive(Clone)]
 pub(crate) struct LogSurvey {
@@ -130,22 +163,65 @@ impl LogSurvey {
         let question = WithLog::of(self.peers.history(), Question { cluster_id, url });
         let mut asked: FuturesUnordered<_> = urls
             .iter()
-            .map(|url| self.ask(url, &question, identity.node_id))
+            .map(|url| self.ask(url, &question, &identity))
             .collect();
         while asked.next().await.is_some() {}
     }
 
-    async fn ask(&self, url: &str, question: &WithLog<Question>, own_id: u64) {
+    async fn ask(&self, url: &str, question: &WithLog<Question>, own: &Identity) {
         let call = self
             .client
             .call::<Option<LogReport>>(url, CALL, question, self.timeout);
         let answer = match timeout(self.timeout, call).await {
-            Ok(Ok(Some(report))) if report.member_id != own_id => Answer::Report(report),
+            Ok(Ok(Some(report))) if report.member_id != own.node_id => {
+                match self.is_outsider(url, &report, own).await {
+                    Ok(false) => Answer::Report(report),
+                    Ok(true) => Answer::Absent,
+                    Err(_) => Answer::TimedOut,
+                }
+            }
             Ok(Ok(_) | Err(ControlError::Unreached { .. } | ControlError::Unsupported { .. })) => {
                 Answer::Absent
             }
             Ok(Err(ControlError::Unanswered { .. })) | Err(_) => Answer::TimedOut,
         };
         self.peers.record(url, answer);
+    }
+
+    /// Whether an outsider with this cluster's ID runs at an address. It would claim that this node was removed.
+    ///
+    /// # Errors
+    /// If the node there does not respond.
+    pub(crate) async fn finds_outsider(&self, url: &str) -> Result<bool, ControlError> {
+        let own = block_in_place(|| self.local.lock().identity().clone());
+        let cluster_id = own.cluster_id.unwrap_or_default();
+        match fetch_report(&self.client, cluster_id, url, self.timeout).await {
+            Ok(Some(report)) => self.is_outsider(url, &report, &own).await,
+            Ok(None) | Err(ControlError::Unsupported { .. }) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn is_outsider(&self, url: &str, report: &LogReport, own: &Identity) -> Result<bool, ControlError> {
+        planted!("stale-flags-surveyed" => return Ok(false));
+        if report.member_id != own.node_id && own.members.contains_key(&report.member_id) {
+            return Ok(false);
+        }
+
+        // A member that has joined since this node's disk was written continues its log.
+        let own_log = self.peers.history().summary().unwrap_or_default();
+        let is_ahead = report.log.as_ref().is_some_and(|log| log.end() >= own_log.end());
+        if is_ahead && !report.conflicts_with(&own_log) {
+            return Ok(false);
+        }
+
+        if own.former_members.contains(&report.member_id) || report.member_id == own.node_id {
+            return Ok(true);
+        }
+
+        // A list from flags can name this node too, but only a member that has run has client URLs.
+        let hello = self.client.hello(url).await?;
+        let listed = hello.members.get(&own.node_id);
+        Ok(listed.is_none_or(|member| member.client_urls.is_empty()))
     }
 }

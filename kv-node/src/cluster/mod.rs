@@ -11,6 +11,7 @@
 //! | `probe` | tests the link to another member |
 //! | `leader_transfer` | who should lead |
 //! | `control` | the calls between nodes that do not belong to Raft |
+//! | `fencing` | finds out whether `recover` has replaced this cluster |
 //! | `log_survey` | exchanges log summaries, to detect forks |
 //! | `peer_repair` | fetches the records of damaged blocks from other members |
 //! | `releases`, `versions` | the version of the protocol that all members speak |
@@ -18,6 +19,7 @@
 
 pub(crate) mod bootstrap;
 pub(crate) mod control;
+pub(crate) mod fencing;
 pub(crate) mod leader_transfer;
 pub(crate) mod lease;
 pub(crate) mod log_survey;

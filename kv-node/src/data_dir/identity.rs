@@ -35,6 +35,9 @@ const OWN: [&str; 8] = [
     "lost+found",
 ];
 
+/// Maximum number of remembered former members. Beyond it, the oldest is forgotten.
+const FORMER_MEMBERS_MAX: usize = 64;
+
 /// The database in a data directory of etcd.
 const ETCD: &str = "member/snap/db";
 
@@ -94,6 +97,26 @@ pub struct Identity {
     /// have this field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) rival_urls: Vec<String>,
+    /// The IDs of the members that this node has seen leave, the latest last.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) former_members: Vec<u64>,
+    /// The clusters that `recover` has replaced with this node's cluster, see `cluster::fencing`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) predecessors: Vec<Predecessor>,
+    /// The ID of the cluster that has replaced this node's cluster. The node then never starts again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) replaced_by: Option<u64>,
+    /// Whether the directory may hold writes that the cluster lacks, so that only an operator may discard it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) may_be_last_copy: bool,
+}
+
+/// A cluster that `recover` has replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Predecessor {
+    pub cluster_id: u64,
+    /// The member from whose data the new cluster was created.
+    pub survivor_id: u64,
 }
 
 impl Identity {
@@ -118,7 +141,21 @@ impl Identity {
             quota_allowance: None,
             terms: None,
             rival_urls: Vec::new(),
+            former_members: Vec::new(),
+            predecessors: Vec::new(),
+            replaced_by: None,
+            may_be_last_copy: false,
         }
+    }
+
+    /// Replaces the member list, and remembers who has left it.
+    pub(crate) fn set_members(&mut self, members: BTreeMap<u64, Member>) {
+        self.former_members.extend(self.members.keys());
+        self.former_members.retain(|id| !members.contains_key(id));
+        let excess = self.former_members.len().saturating_sub(FORMER_MEMBERS_MAX);
+        self.former_members.drain(..excess);
+
+        self.members = members;
     }
 
     /// Agrees to a ballot.

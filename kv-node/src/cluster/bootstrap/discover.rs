@@ -56,37 +56,42 @@ pub(crate) async fn ask_all(
     urls: &[String],
     own: u64,
 ) -> Result<Answers, BootstrapError> {
-    let answers = ask_each(client, urls).await?.into_iter();
-    let others = answers.filter(|(_, hello)| hello.seen.node_id != own);
-    Ok(others
-        .map(|(url, hello)| (hello.seen.node_id, (url, hello)))
-        .collect())
+    let mut answers = Answers::new();
+    for (url, hello) in ask_each(client, urls).await {
+        check_version(&url, &hello)?;
+        if hello.seen.node_id != own {
+            answers.insert(hello.seen.node_id, (url, hello));
+        }
+    }
+    Ok(answers)
 }
 
 /// The responses from all addresses, including this node's own.
-///
-/// # Errors
-/// [`BootstrapError::VersionsApart`].
-pub(crate) async fn ask_each(
-    client: &ControlClient,
-    urls: &[String],
-) -> Result<Vec<(String, Hello)>, BootstrapError> {
+pub(crate) async fn ask_each(client: &ControlClient, urls: &[String]) -> Vec<(String, Hello)> {
     let asked = urls
         .iter()
         .map(|url| async move { (url.clone(), client.hello(url).await) });
     let mut answers = Vec::new();
     for (url, answer) in futures::future::join_all(asked).await {
         match answer {
-            Ok(hello) if !hello.speaks.is_understood() => {
-                return Err(BootstrapError::VersionsApart {
-                    url,
-                    theirs: hello.speaks,
-                    ours: Speaks::OURS,
-                });
-            }
             Ok(hello) => answers.push((url, hello)),
             Err(error) => tracing::debug!(url, %error, "no answer"),
         }
     }
-    Ok(answers)
+    answers
+}
+
+/// Checks that this release can be in a cluster with the node at `url`.
+///
+/// # Errors
+/// [`BootstrapError::VersionsApart`].
+pub(crate) fn check_version(url: &str, hello: &Hello) -> Result<(), BootstrapError> {
+    if hello.speaks.is_understood() {
+        return Ok(());
+    }
+    Err(BootstrapError::VersionsApart {
+        url: url.to_owned(),
+        theirs: hello.speaks,
+        ours: Speaks::OURS,
+    })
 }

@@ -1,10 +1,6 @@
 //! Carries out the decisions of [`super::agree`], and creates clusters from a static list.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use kv_process::internals::srv_urls;
 use parking_lot::Mutex;
@@ -14,10 +10,12 @@ use super::{
     BootstrapError, SRV_SERVICE, Start, StaticIds,
     agree::{self, BootstrapStatus, NextAction},
     discover::{self, Answers},
+    listening::{Caller, Callers},
     unstarted,
 };
 use crate::{
     cluster::control::{ControlClient, Hello, Local},
+    data_dir::identity::Predecessor,
     format::types::{Ballot, Member},
 };
 
@@ -42,66 +40,6 @@ fn report_progress(progress: &Progress, what: String) {
     });
 }
 
-/// Checks, at a restart, that the data directory matches the flags. `urls` are the peers that the flags name.
-///
-/// Peers that do not respond are ignored. Peers of other clusters are an error only if [`is_misplaced`], no other member of this cluster
-/// responds, and this cluster was not created from a backup, after which nodes with older data may still run.
-///
-/// # Errors
-/// When the flags describe another cluster, or this same member is running elsewhere.
-pub(crate) async fn check_same_cluster(
-    local: &Arc<Mutex<Local>>,
-    client: &ControlClient,
-    urls: &[String],
-) -> Result<(), BootstrapError> {
-    let own = local.lock().hello();
-    let mut strangers = Vec::new();
-    let mut is_confirmed = own.restored.is_some();
-    for (url, hello) in discover::ask_each(client, urls).await? {
-        let is_own = hello.seen.node_id == own.seen.node_id;
-        match (own.seen.cluster_id, hello.seen.cluster_id) {
-            (Some(ours), Some(theirs)) if ours != theirs => strangers.push((url, hello)),
-            _ if is_own && hello.instance != own.instance => {
-                let name = hello.seen.member.name;
-                return Err(BootstrapError::RunsElsewhere { url, name });
-            }
-            (_, theirs) => is_confirmed |= !is_own && theirs.is_some(),
-        }
-    }
-    let is_refused = !is_confirmed && is_misplaced(&own, &strangers, urls.len());
-    planted!("stranger-stops-majority" => let is_refused = !is_confirmed);
-    let Some((url, stranger)) = strangers.pop() else {
-        return Ok(());
-    };
-    let ours = own.seen.cluster_id.unwrap_or_default();
-    let theirs = stranger.seen.cluster_id.unwrap_or_default();
-    if is_refused {
-        return Err(BootstrapError::OtherCluster { url, ours, theirs });
-    }
-    tracing::warn!(
-        url,
-        ours = format!("{ours:x}"),
-        theirs = format!("{theirs:x}"),
-        "the node at this address belongs to another cluster: check that it has the right data directory. To make it a new member \
-         of this cluster, move that directory aside and start it with --join"
-    );
-    Ok(())
-}
-
-/// Whether this node has the wrong data directory, rather than the `strangers` of other clusters, which have responded at some of the
-/// `listed` addresses in its flags. A minority of strangers must not stop the rightful members, which may be starting one by one.
-fn is_misplaced(own: &Hello, strangers: &[(String, Hello)], listed: usize) -> bool {
-    let has_member_address = |(_, stranger): &(String, Hello)| {
-        let mut members = own.members.values();
-        members.any(|member| member.shares_url(&stranger.seen.member.peer_urls))
-    };
-    let nodes: BTreeSet<u64> = strangers.iter().map(|(_, hello)| hello.seen.node_id).collect();
-    let is_alone = own.members.len() <= 1;
-    let is_sent_elsewhere = strangers.len() == listed && !strangers.iter().any(has_member_address);
-    let is_outnumbered = nodes.len() * 2 > listed.max(own.members.len());
-    is_alone || is_sent_elsewhere || is_outnumbered
-}
-
 /// Creates the cluster of a static list, once a majority of the list responds and none of them remembers this node
 /// as an active or removed member. If this node `replaces` a member of an older cluster, the others may still run at
 /// their addresses: members are often restored one after the other.
@@ -113,6 +51,7 @@ pub(crate) async fn found_static(
     client: &ControlClient,
     ids: StaticIds,
     replaces: bool,
+    callers: &Callers,
     progress: &Progress,
 ) -> Result<Start, BootstrapError> {
     let urls: Vec<String> = ids
@@ -121,6 +60,18 @@ pub(crate) async fn found_static(
         .flat_map(|member| member.peer_urls.clone())
         .collect();
     let majority = ids.members.len() / 2 + 1;
+
+    // A restored node has data, and is meant to replace the cluster that may still call it.
+    let is_empty = local.lock().identity().restored.is_none();
+    if is_empty {
+        callers.listen().await;
+    }
+
+    // A call from a member that joined later proves that this very cluster exists. That remains true when the
+    // calls end because this member is removed.
+    let joined_later =
+        |caller: &Caller| caller.cluster_id == ids.cluster_id && !ids.members.contains_key(&caller.member_id);
+    let mut caller = None;
     loop {
         let mut answers = discover::ask_all(client, &urls, ids.node_id).await?;
         let is_elsewhere = |cluster_id: Option<u64>| cluster_id.is_some_and(|id| id != ids.cluster_id);
@@ -141,6 +92,18 @@ pub(crate) async fn found_static(
         let listed = || answers.iter().filter(|(id, _)| ids.members.contains_key(id));
         let is_founded = listed().any(|(_, (_, hello))| hello.seen.cluster_id == Some(ids.cluster_id));
         let found = 1 + listed().count();
+
+        caller = caller.filter(joined_later).or(callers.current());
+        if let Some(caller) = caller
+            && is_empty
+            && !is_founded
+            && elsewhere.is_none()
+        {
+            report_progress(progress, caller.explain());
+            tokio::time::sleep(ROUND_PAUSE).await;
+            continue;
+        }
+
         if found >= majority && (elsewhere.is_none() || is_founded || replaces) {
             local.lock().update(|identity| {
                 identity.cluster_id = Some(ids.cluster_id);
@@ -269,8 +232,10 @@ pub(crate) async fn found_or_join(
     client: &ControlClient,
     join: &[String],
     expect: Option<usize>,
+    callers: &Callers,
     progress: &Progress,
 ) -> Result<Start, BootstrapError> {
+    let mut has_listened = false;
     loop {
         let own = local.lock().seen();
         let (urls, unknown) = discover::resolve(join).await;
@@ -307,6 +272,7 @@ pub(crate) async fn found_or_join(
                         identity.cluster_id = Some(cluster_id);
                         identity.ballot = None;
                         identity.members = members;
+                        identity.predecessors = predecessors_in(&answers);
                         if let Some(reserved_id) = reserved_id {
                             unstarted::take(identity, reserved_id);
                         }
@@ -314,7 +280,18 @@ pub(crate) async fn found_or_join(
                     return Ok(Start::Join);
                 }
             }
-            NextAction::Write(founders) => write_ballot(local, founders)?,
+            // The responses are outdated after listening, so the ballot is left to the next round.
+            NextAction::Write(_) if !has_listened => {
+                callers.listen().await;
+                has_listened = true;
+            }
+            NextAction::Write(founders) => match callers.current() {
+                None => write_ballot(local, founders)?,
+                Some(caller) => {
+                    report_progress(progress, caller.explain());
+                    tokio::time::sleep(ROUND_PAUSE).await;
+                }
+            },
             NextAction::Ask(ids) => {
                 ask(client, &own.ballot, &answers, &ids).await;
             }
@@ -375,6 +352,12 @@ fn members_of(answers: &Answers, cluster_id: u64) -> BTreeMap<u64, Member> {
         members.insert(hello.seen.node_id, hello.seen.member.clone());
     }
     members
+}
+
+/// The clusters that the responding cluster has replaced. Members that run an earlier release report none.
+fn predecessors_in(answers: &Answers) -> Vec<Predecessor> {
+    let mut lists = answers.values().map(|(_, hello)| &hello.predecessors);
+    lists.find(|list| !list.is_empty()).cloned().unwrap_or_default()
 }
 
 /// Stores a new ballot, unless this node has agreed to another node's ballot in the meantime.

@@ -6,10 +6,12 @@
 //!
 //! With a static list, a cluster is created only if a majority of the listed members is up and does not remember an earlier cluster. A node ID
 //! is never reused after its data is lost: a member that returns without its data is rejected, or joins as a new member.
+//! No node creates an empty cluster while an existing one calls its address ([`listening`]).
 
 pub(crate) mod agree;
 pub(crate) mod discover;
 pub(crate) mod founding;
+pub(crate) mod listening;
 pub(crate) mod unstarted;
 
 use std::{collections::BTreeMap, time::Duration};
@@ -115,18 +117,6 @@ pub enum BootstrapError {
         listed: String,
         /// URLs advertised.
         advertised: String,
-    },
-    /// A peer that the flags name belongs to another cluster.
-    #[error(
-        "the data directory belongs to cluster {ours:x}, but the peer at {url} belongs to cluster {theirs:x}: use this node's own data directory (--data-dir). To join that cluster as a new member, move this one aside"
-    )]
-    OtherCluster {
-        /// The peer.
-        url: String,
-        /// The cluster of the data directory.
-        ours: u64,
-        /// The cluster of the peer.
-        theirs: u64,
     },
     /// The data directory is another member's.
     #[error(

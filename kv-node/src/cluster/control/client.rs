@@ -14,7 +14,7 @@ use tower::{BoxError, ServiceExt};
 
 use super::messages::{ChangeAnswer, ChangeRequest, Hello, MemberAnswer, MemberRequest};
 use crate::{
-    cluster::membership::report::Report,
+    cluster::{bootstrap::listening::Caller, membership::report::Report},
     consensus::peer::network::{Dial, Transport, never_taken},
     format::{MAX_FRAME_BYTES, types::Ballot},
 };
@@ -88,6 +88,15 @@ impl ControlClient {
     /// See [`ControlError`].
     pub async fn hello(&self, peer_url: &str) -> Result<Hello, ControlError> {
         self.call(peer_url, "hello", &(), CALL_TIMEOUT).await
+    }
+
+    /// Like [`ControlClient::hello`], at the address of a member. If the node there has no data, it learns
+    /// that it must not create a cluster.
+    ///
+    /// # Errors
+    /// See [`ControlError`].
+    pub(crate) async fn hello_from(&self, caller: Caller, peer_url: &str) -> Result<Hello, ControlError> {
+        self.call(peer_url, "hello", &caller, CALL_TIMEOUT).await
     }
 
     /// Asks a node to agree to a ballot.

@@ -88,6 +88,7 @@ impl Local {
             seen: self.seen(),
             restored: self.identity.restored.clone(),
             members: self.identity.members.clone(),
+            predecessors: self.identity.predecessors.clone(),
         }
     }
 }

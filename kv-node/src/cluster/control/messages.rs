@@ -10,6 +10,7 @@ use crate::{
         membership::rules::{Change, Changed, Refusal},
     },
     consensus::raft::term_history::TermHistory,
+    data_dir::identity::Predecessor,
     format::{
         protocol::{PROTOCOL, PROTOCOL_MIN},
         types::{LogSummary, Member},
@@ -66,6 +67,9 @@ pub struct Hello {
     pub restored: Option<String>,
     /// The members of its cluster, as last seen.
     pub members: BTreeMap<u64, Member>,
+    /// The clusters that `recover` has replaced with its cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) predecessors: Vec<Predecessor>,
 }
 
 /// A request together with the summary of its sender's log. Releases before 0.1.4 neither send nor read the summary.

@@ -26,7 +26,10 @@ mod messages;
 
 use crate::{
     cluster::{
-        bootstrap::agree,
+        bootstrap::{
+            agree,
+            listening::{Caller, Callers},
+        },
         membership::{report::Report, rules::Change},
     },
     data_dir::identity::DirError,
@@ -65,6 +68,8 @@ pub(crate) struct Control {
     pub local: Arc<Mutex<Local>>,
     /// Set once Raft is running.
     pub members: Arc<std::sync::OnceLock<Arc<dyn Members>>>,
+    /// Records the calls of nodes that expect a member of their cluster at this address.
+    pub callers: Callers,
 }
 
 impl Control {
@@ -80,7 +85,12 @@ impl Control {
     }
 }
 
-async fn hello(control: Control, _: IgnoredAny) -> Result<Hello, Status> {
+async fn hello(control: Control, request: serde_json::Value) -> Result<Hello, Status> {
+    // Only a node that looks for a member of its cluster describes itself.
+    if let Ok(caller) = serde_json::from_value::<Caller>(request) {
+        control.callers.record(caller);
+    }
+
     let mut hello = block_in_place(|| control.local.lock().hello());
     // The list on disk is saved a moment after `member add` has returned, and the new node would miss the ID that is reserved for it.
     let listed = control.members.get().map(|members| members.listed());

@@ -41,6 +41,8 @@ enum NotAnnounced {
     NoKnownPeer,
     #[error("the leader has no address")]
     NoAddress,
+    #[error("the node at this address is not a member")]
+    Outsider,
     #[error(transparent)]
     Control(#[from] ControlError),
 }
@@ -133,7 +135,11 @@ impl Announced {
             Leader::There(_, leader) => leader.address().cloned(),
             Leader::Unknown => {
                 self.find_members().await;
-                self.next_peer_url(round).await
+                let url = self.next_peer_url(round).await.ok_or(NotAnnounced::NoKnownPeer)?;
+                if self.survey.finds_outsider(&url).await? {
+                    return Err(NotAnnounced::Outsider);
+                }
+                Some(url)
             }
         };
         let at = at.ok_or(NotAnnounced::NoKnownPeer)?;
@@ -173,11 +179,13 @@ impl Announced {
     async fn find_members(&self) {
         let discovery_urls = self.bootstrap.discovery_urls().await;
         let client = &self.membership.client;
-        let Ok(answers) = discover::ask_all(client, &discovery_urls, self.request.node_id).await else {
-            return;
-        };
+        let answers = discover::ask_each(client, &discovery_urls).await;
         let members = block_in_place(|| self.local.lock().identity().members.clone());
-        for (id, (_, hello)) in answers {
+        for (_, hello) in answers {
+            let id = hello.seen.node_id;
+            if id == self.request.node_id {
+                continue;
+            }
             let said = hello.seen.member;
             let member = members
                 .get(&id)

@@ -30,7 +30,7 @@ pub(crate) async fn remember_members(raft: Raft, network: Network, local: Arc<Mu
         if !members.is_empty() {
             network.know(members.clone(), voters);
             let local = local.clone();
-            let saved = spawn_blocking(move || local.lock().update(|identity| identity.members = members));
+            let saved = spawn_blocking(move || local.lock().update(|identity| identity.set_members(members)));
             if let Ok(Err(error)) = saved.await {
                 tracing::warn!(error = with_causes(&error), "cannot save the member list");
             }

@@ -156,6 +156,8 @@ impl PeerService {
             .as_ref()
             .map(position)
             .map(|end| (end.term, end.index));
+        // Release 0.1.4 can send a summary that ends too early.
+        let log = log.filter(|log| log.end() >= end);
         let log = log.or(end.map(|(term, index)| LogSummary::ending_with(term, index)));
         // Raft itself rejects a candidate whose log is behind, and its response speeds up the election.
         let is_behind = end < self.peer_logs.history().summary().and_then(|own| own.end());

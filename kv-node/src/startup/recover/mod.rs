@@ -8,12 +8,12 @@
 //! | this file | the command |
 //!
 //! The new cluster starts with one member, which gets the data of the best directory, including every entry in its
-//! log. The cluster and the member have new IDs, so nodes of the old cluster that return later are rejected. The
-//! survivors' directories are read as `salvage` reads them, so no file in them changes.
+//! log. The cluster and the member have new IDs, and nodes of the old cluster that return later are fenced
+//! (`cluster::fencing`). The survivors' directories are read as `salvage` reads them, so no file in them changes.
 //!
 //! `recover` is a command of the node, because the client knows neither the log nor the store.
 
-mod rebuild;
+pub(crate) mod rebuild;
 mod survivor;
 mod verdict;
 
@@ -131,7 +131,7 @@ pub fn run(args: &Args) -> Result<(), RecoverError> {
         "\nCreated member {name} ({id:x}) of the new cluster {cluster:x} in {dir}, at revision {revision}.\n\
          Start it there with the flags of {name}. Move the data directories of all other nodes aside and let them join it\n\
          (--join, or `quorate member add` with --initial-cluster).\n\
-         Never start them with their old data: the new cluster rejects them, but a majority of them would serve the old one.",
+         Do not start them with their old data: a majority of them serves the old cluster until it reaches the new one at a member's old address.",
         name = Plain(&made.name),
         id = made.node_id,
         cluster = made.cluster_id,

@@ -15,7 +15,7 @@ use kv_process::private;
 
 use super::survivor::Opened;
 use crate::{
-    data_dir::identity::{DataDir, DirError, Identity},
+    data_dir::identity::{DataDir, DirError, Identity, Predecessor},
     format::types::{Ballot, Member},
     node::maintenance::backup::{Backup, RestoreError},
     startup::salvage::{error::Error, progress::Progress},
@@ -65,16 +65,40 @@ pub(super) fn rebuild(best: &Opened, into: &Path, unfinished: Unfinished) -> Res
     )?;
     // The backup gets its final name only after the identity, which contains its hash, is stored.
     let hash = Backup::hash_of(&part)?;
-    let old = best.survivor.members.get(&best.survivor.node_id);
     let member = Member {
         name: best.survivor.name.clone(),
-        peer_urls: old.map(|member| member.peer_urls.clone()).unwrap_or_default(),
-        zone: old.map(|member| member.zone.clone()).unwrap_or_default(),
-        ..Member::default()
+        ..best
+            .survivor
+            .members
+            .get(&best.survivor.node_id)
+            .cloned()
+            .unwrap_or_default()
     };
+    let identity = recovered_identity(&best.identity, member, hash);
+    dir.save(&identity)?;
+    private::hand_over(into)?;
+    unfinished.finish()?;
+    Ok(Made {
+        name: best.survivor.name.clone(),
+        node_id: identity.node_id,
+        cluster_id: identity.cluster_id.unwrap_or_default(),
+        revision,
+    })
+}
+
+/// The identity of the only member of a cluster that replaces the survivor's. It takes over the name, the peer
+/// URLs and the zone of `member`, and starts from the backup with this hash.
+pub fn recovered_identity(survivor: &Identity, member: Member, backup_hash: String) -> Identity {
     let node_id = rand::random::<u64>().max(1);
     let cluster_id = rand::random::<u64>().max(1);
-    let founders: BTreeMap<u64, Member> = [(node_id, member)].into();
+    let founder = Member {
+        name: member.name,
+        peer_urls: member.peer_urls,
+        zone: member.zone,
+        ..Member::default()
+    };
+    let founders = BTreeMap::from([(node_id, founder)]);
+
     let mut identity = Identity::new(node_id);
     identity.hold(Ballot {
         author: node_id,
@@ -83,14 +107,13 @@ pub(super) fn rebuild(best: &Opened, into: &Path, unfinished: Unfinished) -> Res
     });
     identity.cluster_id = Some(cluster_id);
     identity.members = founders;
-    identity.restored = Some(hash);
-    dir.save(&identity)?;
-    private::hand_over(into)?;
-    unfinished.finish()?;
-    Ok(Made {
-        name: best.survivor.name.clone(),
-        node_id,
-        cluster_id,
-        revision,
-    })
+    identity.restored = Some(backup_hash);
+
+    // Members that an earlier recovery gave up can still return.
+    identity.predecessors = survivor.predecessors.clone();
+    identity.predecessors.push(Predecessor {
+        cluster_id: survivor.cluster_id.unwrap_or_default(),
+        survivor_id: survivor.node_id,
+    });
+    identity
 }

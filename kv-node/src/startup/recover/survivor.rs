@@ -91,6 +91,7 @@ pub(super) struct Survivor {
 /// A locked data directory, so that no node can start on it.
 pub(super) struct Opened {
     pub(super) survivor: Survivor,
+    pub(super) identity: Identity,
     /// The survivor's store, with every entry of its log applied.
     pub(super) data: Attempt,
     _site: Site,
@@ -153,6 +154,7 @@ impl Opened {
         };
         Ok(Opened {
             survivor,
+            identity: identity.clone(),
             data,
             _site: site,
         })

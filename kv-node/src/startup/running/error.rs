@@ -89,6 +89,13 @@ pub enum RunError {
     /// The node ran, and had to stop for this reason.
     #[error("the node cannot continue: {0}")]
     Failed(String),
+    /// `recover` has replaced the member's cluster with the cluster that has this ID.
+    #[error(
+        "this member's cluster was replaced: `quorate recover` has created cluster {0:x} in its place. The data directory is kept, \
+         and may contain writes that the new cluster lacks (see \"When lost members return\" in the manual). Move it aside, and let \
+         the node join the new cluster with --join, or with `quorate member add`"
+    )]
+    Replaced(u64),
 }
 
 impl RunError {

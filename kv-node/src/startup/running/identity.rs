@@ -123,6 +123,9 @@ fn founds(settings: &Settings) -> bool {
 /// the static list would give it the old ID again.
 fn load(dir: &DataDir, settings: &Settings) -> Result<Option<Identity>, RunError> {
     let identity = dir.load()?;
+    if let Some(successor) = identity.as_ref().and_then(|identity| identity.replaced_by) {
+        return Err(RunError::Replaced(successor));
+    }
     if founds(settings) || !identity.as_ref().is_some_and(|identity| identity.left) {
         return Ok(identity);
     }
@@ -189,14 +192,14 @@ impl Running {
                     self.settings.data_dir.join("identity.json"),
                 ));
             }
-            let urls = self.settings.bootstrap.discovery_urls().await;
-            founding::check_same_cluster(&self.local, client, &urls).await?;
+            self.check_peers(client).await?;
             return Ok(Start::Restart);
         }
         let identity = self.local.lock().identity().clone();
         if was_settled && let Some(start) = interrupted(identity.clone(), &self.settings) {
             return Ok(start);
         }
+        let callers = &self.control.callers;
         match &self.settings.bootstrap {
             Bootstrap::Static {
                 members,
@@ -204,17 +207,26 @@ impl Running {
                 ..
             } => {
                 let others: Vec<String> = members.values().flatten().cloned().collect();
-                Ok(founding::found_or_join(&self.local, client, &others, None, &self.progress).await?)
+                Ok(
+                    founding::found_or_join(&self.local, client, &others, None, callers, &self.progress)
+                        .await?,
+                )
             }
             Bootstrap::Static { members, token, .. } => {
                 let token = backup::founding_token(token, identity.restored.as_deref());
                 let ids =
                     bootstrap::static_ids(members, &token, &self.settings.name, &self.settings.peer_urls)?;
                 let replaces = identity.restored.is_some() && Founder::file(&self.settings.data_dir).exists();
-                Ok(founding::found_static(&self.local, client, ids, replaces, &self.progress).await?)
+                Ok(
+                    founding::found_static(&self.local, client, ids, replaces, callers, &self.progress)
+                        .await?,
+                )
             }
             Bootstrap::Dynamic { join, expect } => {
-                Ok(founding::found_or_join(&self.local, client, join, *expect, &self.progress).await?)
+                Ok(
+                    founding::found_or_join(&self.local, client, join, *expect, callers, &self.progress)
+                        .await?,
+                )
             }
             Bootstrap::Srv {
                 domain,
@@ -223,7 +235,10 @@ impl Running {
             } => {
                 let listed = founding::listed(domain, suffix, &self.progress).await;
                 let expect = (!existing).then_some(listed.len());
-                Ok(founding::found_or_join(&self.local, client, &listed, expect, &self.progress).await?)
+                Ok(
+                    founding::found_or_join(&self.local, client, &listed, expect, callers, &self.progress)
+                        .await?,
+                )
             }
         }
     }

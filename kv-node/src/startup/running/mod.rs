@@ -7,9 +7,11 @@
 //! | `consensus` | starts Raft |
 //! | `damaged_log` | opens the log, and repairs it |
 //! | `error` | why a node does not start, or cannot continue |
+//! | `fencing` | stops a member whose cluster `recover` has replaced |
 //! | `forks` | compares the log with those of the other members before Raft starts |
 //! | `lifecycle` | runs the node, and restarts it after a fault |
 //! | `opening` | when the node begins to serve clients |
+//! | `restart` | what a node with data checks about its peers |
 //! | `rolled_back` | keeps a member with an older copy of its disk out |
 //! | `serving` | the APIs and background tasks |
 //! | `stopping` | leaving the cluster and stopping |
@@ -32,12 +34,14 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 mod consensus;
 mod damaged_log;
 mod error;
+mod fencing;
 mod forks;
 mod identity;
 pub(crate) mod lifecycle;
 #[cfg(test)]
 mod metrics_lag_tests;
 mod opening;
+mod restart;
 mod rolled_back;
 mod service_manager;
 mod serving;
@@ -55,7 +59,10 @@ use crate::{
     },
     cli::{ConfigError, settings::Settings},
     cluster::{
-        bootstrap::Start,
+        bootstrap::{
+            Start,
+            listening::{Caller, Callers},
+        },
         control::{self, Calls, Control, ControlClient, Local},
         log_survey,
         peer_repair::RepairServer,
@@ -293,7 +300,9 @@ impl Running {
             member,
             settings.formats.protocol,
         )));
+        let callers = Callers::new(settings.timing().1);
         let control = Control {
+            callers: callers.clone(),
             local: local.clone(),
             members: Arc::new(OnceLock::new()),
         };
@@ -309,7 +318,12 @@ impl Running {
                     .add_to(calls)
                     .router()
                     .merge(api::version_route(settings.etcd_version))
-                    .fallback(async || control::starting().into_http::<axum::body::Body>()),
+                    .fallback(move |headers: http::HeaderMap| async move {
+                        if let Some(caller) = Caller::from_headers(&headers) {
+                            callers.record(caller);
+                        }
+                        control::starting().into_http::<axum::body::Body>()
+                    }),
             ),
             clients: Port::new(admission.router()),
             admission,

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use axum::Router;
 use kv_process::panics::contained;
 
-use super::{Running, opening, rolled_back, service_manager, tasks};
+use super::{Running, fencing, opening, rolled_back, service_manager, tasks};
 use crate::{
     api::{self, server::switch::Front},
     cluster::{
@@ -330,6 +330,11 @@ impl Running {
             deps.network
                 .clone()
                 .remember_addresses(self.settings.names.clone()),
+        );
+        tasks::spawn_finite(
+            node,
+            "fencing",
+            fencing::watch_missing_members(node.clone(), deps.client.clone(), self.local.clone()),
         );
         tasks::spawn(node, "protocol-versions", inner.releases.clone().follow());
         tasks::spawn_finite(node, "format-upgrade", format::upgrade(node.clone()));

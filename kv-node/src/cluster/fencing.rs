@@ -1,0 +1,122 @@
+//! Finds out whether `recover` has replaced this node's cluster.
+//!
+//! All members of a recovered cluster name its predecessors in their response to `hello`. They never call the old
+//! members: those ask at the addresses of their own peers. A practice recovery runs at another address, so
+//! production never hears of it. Even at such an address, it is no successor while the member from whose data it
+//! was created still responds.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::timeout;
+
+use super::{
+    bootstrap::listening::Caller,
+    control::{ControlClient, Hello},
+};
+use crate::data_dir::identity::{Identity, Predecessor};
+
+/// Asks who runs at the stored addresses of the other members that `is_wanted` selects by ID.
+pub(crate) async fn ask_members(
+    client: &ControlClient,
+    own: &Identity,
+    is_wanted: impl Fn(u64) -> bool,
+    limit: Duration,
+) -> Vec<Hello> {
+    let caller = Caller {
+        cluster_id: own.cluster_id.unwrap_or_default(),
+        member_id: own.node_id,
+    };
+
+    let mut calls = Vec::new();
+    for (&id, member) in &own.members {
+        if let Some(url) = member.address()
+            && id != own.node_id
+            && is_wanted(id)
+        {
+            calls.push(timeout(limit, client.hello_from(caller, url)));
+        }
+    }
+    join_all(calls).await.into_iter().flatten().flatten().collect()
+}
+
+/// The ID of the cluster that has replaced this node's cluster, according to these responses.
+pub(crate) fn successor(own: &Identity, responses: &[Hello]) -> Option<u64> {
+    planted!("replaced-members-serve" => return None);
+    let successor = responses.iter().find(|hello| {
+        let mut predecessors = hello.predecessors.iter();
+        predecessors.any(|predecessor| is_replaced(own, predecessor, responses))
+    });
+    successor?.seen.cluster_id
+}
+
+fn is_replaced(own: &Identity, predecessor: &Predecessor, responses: &[Hello]) -> bool {
+    let Predecessor {
+        cluster_id,
+        survivor_id,
+    } = *predecessor;
+    let survivor_runs = survivor_id == own.node_id
+        || responses
+            .iter()
+            .any(|hello| hello.seen.node_id == survivor_id && hello.seen.cluster_id == Some(cluster_id));
+
+    // A recovery from the directory of a removed member says nothing about the cluster that has moved on.
+    own.cluster_id == Some(cluster_id) && own.members.contains_key(&survivor_id) && !survivor_runs
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{cluster::control::Local, data_dir::identity::DataDir, format::types::Member};
+
+    const OLD_CLUSTER: u64 = 10;
+    const NEW_CLUSTER: u64 = 20;
+
+    fn old_member(node_id: u64) -> Identity {
+        let mut identity = Identity::new(node_id);
+        identity.cluster_id = Some(OLD_CLUSTER);
+        identity.members = (1..=3).map(|id| (id, Member::default())).collect();
+        identity
+    }
+
+    fn hello(identity: Identity) -> Hello {
+        Local::new(
+            DataDir::in_memory(Default::default()),
+            identity,
+            Member::default(),
+            1,
+        )
+        .hello()
+    }
+
+    fn recovered(cluster_id: u64, survivor_id: u64) -> Hello {
+        let mut identity = Identity::new(7);
+        identity.cluster_id = Some(NEW_CLUSTER);
+        identity.predecessors = vec![Predecessor {
+            cluster_id,
+            survivor_id,
+        }];
+        hello(identity)
+    }
+
+    #[test]
+    fn a_cluster_that_was_recovered_from_a_missing_member_is_the_successor() {
+        let responses = [hello(old_member(2)), recovered(OLD_CLUSTER, 1)];
+        assert_eq!(successor(&old_member(3), &responses), Some(NEW_CLUSTER));
+    }
+
+    #[test]
+    fn other_recoveries_fence_nobody() {
+        for (case, responses) in [
+            ("another cluster", vec![recovered(OLD_CLUSTER + 1, 1)]),
+            (
+                "a copy of a running member",
+                vec![recovered(OLD_CLUSTER, 1), hello(old_member(1))],
+            ),
+            ("a copy of this member", vec![recovered(OLD_CLUSTER, 3)]),
+            ("a removed member", vec![recovered(OLD_CLUSTER, 4)]),
+        ] {
+            assert_eq!(successor(&old_member(3), &responses), None, "{case}");
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Stops a member for good once it has found the successor of its cluster, see [`crate::cluster::fencing`].
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures::{StreamExt, stream::FuturesUnordered};
+use parking_lot::Mutex;
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
+
+use super::error::RunError;
+use crate::{
+    cluster::{
+        bootstrap::listening,
+        control::{ControlClient, Local},
+        fencing,
+        membership::Refused,
+    },
+    consensus::raft::leader::Leader,
+    node::Node,
+    runtime::blocking::block_in_place,
+};
+
+/// How long a running node waits for a response. It also bounds the number of rounds in progress.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Records that a cluster has replaced this member's. Returns the error with which the node must stop, even if
+/// that cannot be recorded.
+pub(super) fn fence(local: &Mutex<Local>, successor: u64) -> RunError {
+    let saved = block_in_place(|| {
+        local
+            .lock()
+            .update(|identity| identity.replaced_by = Some(successor))
+    });
+    if let Err(error) = saved {
+        tracing::warn!(%error, "cannot record that this cluster was replaced");
+    }
+    RunError::Replaced(successor)
+}
+
+/// Calls the addresses of missing members, and makes the node fail if a successor responds. The same calls keep
+/// a member that has lost its disk from creating a new cluster. A healthy cluster makes none.
+pub(super) async fn watch_missing_members(node: Node, client: ControlClient, local: Arc<Mutex<Local>>) {
+    let period = listening::call_interval(node.inner.leadership.election());
+    let mut ticks = interval_at(Instant::now() + period, period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
+    // Rounds overlap, so that an unreachable address does not delay the next call to another one.
+    let mut rounds = FuturesUnordered::new();
+    let successor = loop {
+        tokio::select! {
+            biased;
+            Some(found) = rounds.next() => if let Some(successor) = found {
+                break successor;
+            },
+            _ = ticks.tick() => rounds.push(find_successor(&node, &client, &local)),
+        }
+    };
+
+    let error = fence(&local, successor);
+    node.inner
+        .refused
+        .send_replace(Some(Refused::Never(error.to_string())));
+}
+
+async fn find_successor(node: &Node, client: &ControlClient, local: &Mutex<Local>) -> Option<u64> {
+    let responds = match node.inner.leadership.current() {
+        Leader::Here => node.inner.membership.responds(),
+        Leader::There(..) => return None,
+        Leader::Unknown => BTreeMap::new(),
+    };
+    let is_missing = |id: u64| responds.get(&id) != Some(&true);
+    if !responds.is_empty() && !node.members().iter().any(|member| is_missing(member.id)) {
+        return None;
+    }
+
+    let own = block_in_place(|| local.lock().identity().clone());
+    let responses = fencing::ask_members(client, &own, is_missing, RESPONSE_TIMEOUT).await;
+    fencing::successor(&own, &responses)?;
+
+    // The member whose data the recovery used may be among those that were not asked.
+    let others = fencing::ask_members(client, &own, |id| !is_missing(id), RESPONSE_TIMEOUT).await;
+    fencing::successor(&own, &[responses, others].concat())
+}
