@@ -22,6 +22,7 @@ use crate::{
     mode::{DURATION_S, Mode},
     plan::Plan,
     process::{ChildRun, PROGRAM},
+    restores::Situation,
     run::{Outcome, Run},
     settings::Outside,
     shrink::shrink,
@@ -62,9 +63,10 @@ enum What {
         /// Simulate several clusters with an archive, and an operator
         #[arg(long, conflicts_with_all = ["plan", "kind", "node_flags", "standby_flags", "history"])]
         sites: bool,
-        /// Empty the disks of members, or replace them with earlier images
+        /// Simulate lost, restored and copied disks, and recoveries
         #[arg(long, conflicts_with_all = ["plan", "kind", "node_flags", "standby_flags", "history", "sites"])]
-        restores: bool,
+        #[arg(value_name = "SITUATION", num_args = 0..=1, require_equals = true, default_missing_value = "any")]
+        restores: Option<Situation>,
     },
     /// Find the fewest faults with which a seed still fails
     Shrink {
@@ -183,9 +185,9 @@ impl Args {
                     in_simulation(seed, async |files| {
                         Box::pin(crate::sites::play(seed, files, verbose)).await
                     })?
-                } else if restores {
+                } else if let Some(situation) = restores {
                     in_simulation(seed, async |files| {
-                        Box::pin(crate::restores::play(seed, files, verbose)).await
+                        Box::pin(crate::restores::play(seed, situation, files, verbose)).await
                     })?
                 } else {
                     one(choice.plan()?, verbose, history.as_deref())?

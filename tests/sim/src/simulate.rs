@@ -18,6 +18,7 @@ use anyhow::Context;
 use crate::{
     mode::Mode,
     process::{ChildRun, PROGRAM, TIMEOUT},
+    restores::Situation,
     run::Outcome,
 };
 
@@ -49,9 +50,10 @@ pub(crate) struct Simulate {
     /// Simulate several clusters with an archive, and an operator
     #[arg(long, conflicts_with = "kind")]
     sites: bool,
-    /// Empty the disks of members, or replace them with earlier images
+    /// Simulate lost, restored and copied disks, and recoveries
     #[arg(long, conflicts_with_all = ["kind", "sites"])]
-    restores: bool,
+    #[arg(value_name = "SITUATION", num_args = 0..=1, require_equals = true, default_missing_value = "any")]
+    restores: Option<Situation>,
     /// Enable a planted mistake in each run, see tests/planted
     #[arg(long, value_name = "NAME")]
     plant: Option<String>,
@@ -156,7 +158,7 @@ impl Simulate {
         println!("seed {seed}: {violation}\n  repeat with: {PROGRAM} run {seed} {flags} --verbose");
         if let Some(folder) = &self.keep
             && !self.sites
-            && !self.restores
+            && self.restores.is_none()
         {
             let path = folder.join(format!("{}-{seed}.json", self.mode.name()));
             let plan = serde_json::to_string_pretty(&self.mode.plan(seed))?;
@@ -170,8 +172,8 @@ impl Simulate {
     fn flags(&self) -> Vec<String> {
         let mut flags = if self.sites {
             vec!["--sites".to_owned()]
-        } else if self.restores {
-            vec!["--restores".to_owned()]
+        } else if let Some(situation) = self.restores {
+            vec![format!("--restores={}", situation.name())]
         } else {
             self.mode.flags()
         };

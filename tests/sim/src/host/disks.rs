@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use kv_node::internals::StoredIdentity;
+use kv_node::internals::{StoredIdentity, recovered_identity};
 use kv_store::{Store, sim::SimDir};
 use kv_wal::{Drive, Driven, Wal, sim::SimDisk};
 use parking_lot::Mutex;
@@ -47,6 +47,19 @@ impl Disks {
             log: self.log.fork(),
             store: self.store.fork(),
             identity: Arc::new(Mutex::new(self.identity.lock().clone())),
+        }
+    }
+
+    /// The disks that `quorate recover` creates from these, given the hash of the backup that it has written.
+    pub(crate) fn recovered(&self, backup_hash: String) -> Disks {
+        let survivor = self.identity.lock();
+        let identity = survivor.as_ref().map(|survivor| {
+            let member = survivor.members[&survivor.node_id].clone();
+            recovered_identity(survivor, member, backup_hash)
+        });
+        Disks {
+            identity: Arc::new(Mutex::new(identity)),
+            ..Disks::empty()
         }
     }
 

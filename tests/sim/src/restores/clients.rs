@@ -65,28 +65,31 @@ impl World {
     pub(super) async fn keep_writing(&self) -> Checked {
         loop {
             self.pause(20..400).await;
-            let Some((host, _)) = self.pick(&self.nodes()) else {
-                continue;
-            };
-            let write = self.ledger.borrow_mut().next_write();
-            let put = Request::Put {
-                key: key_of(write),
-                value: String::new(),
-                lease: None,
-            };
-            if let Ok(Ok(answer)) = timeout(
-                REQUEST_TIMEOUT,
-                Box::pin(call(self.net.client(CLIENTS, host), &put)),
-            )
-            .await
-            {
-                let revision = answer.revision;
-                self.trace.say(format_args!(
-                    "node {host} acknowledges write {write} at revision {revision}"
-                ));
-                self.ledger.borrow_mut().acknowledge(write);
+            if let Some((host, _)) = self.pick(&self.nodes()) {
+                self.write(host).await;
             }
         }
+    }
+
+    /// Sends one write to a node. Returns whether it was acknowledged.
+    pub(super) async fn write(&self, host: Host) -> bool {
+        let write = self.ledger.borrow_mut().next_write();
+        let put = Request::Put {
+            key: key_of(write),
+            value: String::new(),
+            lease: None,
+        };
+        let response = Box::pin(call(self.net.client(CLIENTS, host), &put));
+        let Ok(Ok(answer)) = timeout(REQUEST_TIMEOUT, response).await else {
+            return false;
+        };
+
+        let revision = answer.revision;
+        self.trace.say(format_args!(
+            "node {host} acknowledges write {write} at revision {revision}"
+        ));
+        self.ledger.borrow_mut().acknowledge(write);
+        true
     }
 
     /// Returns only with a violation.
@@ -110,6 +113,12 @@ impl World {
             check_complete(&expected, &answers)?;
             self.answers.replace(answers);
         }
+    }
+
+    /// Sends one linearizable read to any machine, even one that clients do not use.
+    pub(super) async fn probe(&self, host: Host) -> Option<Answer> {
+        let (_, answer) = self.read(host, self.node(host)?).await?;
+        Some(answer)
     }
 
     async fn read(&self, host: Host, node: Node) -> Option<(Host, Answer)> {

@@ -46,6 +46,8 @@ pub(super) struct Contents {
     pub committed: Vec<Write>,
     /// The committed ones, and the rest of the log.
     pub all: Vec<Write>,
+    /// The last entry of the log, which need not be a write.
+    pub log_end: Option<Position>,
 }
 
 impl Contents {
@@ -63,6 +65,7 @@ impl Contents {
             committed: applied.clone(),
             all: applied.clone(),
             applied,
+            log_end: wal.last(),
         };
         let first = store.applied().map_or(0, |point| point.index + 1);
         let end = wal.last().map_or(0, |last| last.index + 1);

@@ -146,7 +146,7 @@ impl World {
     }
 }
 
-fn is_outvoted(node: &Node) -> bool {
+pub(super) fn is_outvoted(node: &Node) -> bool {
     let mut failures = node.checks().into_iter().filter_map(|check| check.failure);
     failures.any(|failure| failure.contains("has forked"))
 }

@@ -42,7 +42,7 @@ impl World {
         self.disturb(4 + self.below(8)).await
     }
 
-    async fn disturb(&self, steps: usize) -> Checked {
+    pub(super) async fn disturb(&self, steps: usize) -> Checked {
         for _ in 0..steps {
             self.pause(50..500).await;
             let host = self.below(self.size.get());
@@ -65,7 +65,7 @@ impl World {
         self.hosts().for_each(|host| self.take_image(host, epoch));
     }
 
-    async fn transfer_leadership(&self, to: Host) {
+    pub(super) async fn transfer_leadership(&self, to: Host) {
         let Some(id) = self.node(to).map(|node| node.identity().member_id) else {
             return;
         };
@@ -91,9 +91,11 @@ impl World {
         let late = incident.late;
         let has_intact_majority = incident.replaced.len() * 2 < self.size.get();
         let is_protected = self.strike(incident, stranger).await?;
+        self.exclude_lagging_members(&order)?;
         self.forks.replace(Forks::default());
         let recovery = async {
             self.start_in_order(&order, late).await;
+            self.check_majority_serves().await?;
             self.settle(has_intact_majority).await
         };
         let serving = tokio::select! {
@@ -101,6 +103,7 @@ impl World {
             violation = self.watch_forks() => return violation.map(|()| false),
             serving = Box::pin(recovery) => serving?,
         };
+        self.check_majority_status().await?;
         self.take_images(None);
         let Some(serving) = serving else {
             return Ok(false);
@@ -176,7 +179,7 @@ impl World {
         hosts.iter().map(draw).collect()
     }
 
-    fn shuffle(&self, hosts: &mut [Host]) {
+    pub(super) fn shuffle(&self, hosts: &mut [Host]) {
         for last in 1..hosts.len() {
             hosts.swap(last, self.below(last + 1));
         }

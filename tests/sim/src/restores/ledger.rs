@@ -116,9 +116,9 @@ mod tests {
 
     fn machine(committed: &[Write], all: &[Write]) -> [Contents; 1] {
         [Contents {
-            applied: Vec::new(),
             committed: committed.to_vec(),
             all: all.to_vec(),
+            ..Contents::default()
         }]
     }
 

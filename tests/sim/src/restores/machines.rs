@@ -29,12 +29,13 @@ const RESTART_PAUSE: Duration = Duration::from_secs(2);
 const FOUNDING: Duration = Duration::from_secs(2);
 
 /// Parts of the documented errors with which a node refuses to run on a wrong or outdated disk. Any other exit is a violation.
-const REFUSALS: [&str; 6] = [
+const REFUSALS: &[&str] = &[
+    "a member must not run twice",
     "the data directory is an older copy",
     "has already been bootstrapped",
     "was removed from its cluster",
     "was removed from this cluster",
-    "the data directory belongs to cluster",
+    "this member's cluster was replaced",
     "there are two clusters",
 ];
 
@@ -47,12 +48,28 @@ pub(super) struct Image {
     pub epoch: Option<u64>,
 }
 
+/// How a machine relates to the cluster that clients use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    /// A member that has everything that it has stored.
+    Intact,
+    /// A member whose disks were replaced, or that may have formed a quorum with such members.
+    Affected,
+    /// Not a member, or no longer one.
+    Outsider,
+}
+
 /// A machine, and what the operator knows about it.
 pub(super) struct Server {
     pub machine: Machine,
     pub images: Vec<Image>,
     /// Whether it has the flags of a founder.
     pub is_founder: bool,
+    /// Flags that replace those of the setup.
+    pub flags: Option<String>,
+    pub role: Role,
+    /// When the operator last started it.
+    pub started_at: Instant,
     /// Whether the supervisor keeps its node running.
     pub is_on: bool,
     /// Whether it has the volume of another cluster.
@@ -90,6 +107,9 @@ impl Server {
             machine: machine.supervised(),
             images: Vec::new(),
             is_founder: host < setup.cluster.nodes,
+            flags: None,
+            role: Role::Intact,
+            started_at: Instant::now(),
             is_on: false,
             is_stranger: false,
             refused_at: None,
@@ -111,9 +131,30 @@ impl World {
     /// The running nodes that clients use.
     pub(super) fn nodes(&self) -> Vec<(Host, Node)> {
         let hosts = self
-            .hosts()
+            .member_hosts()
+            .into_iter()
             .filter(|host| !self.servers[*host].borrow().is_stranger);
         hosts.filter_map(|host| Some((host, self.node(host)?))).collect()
+    }
+
+    /// The machines that belong to the cluster, whether or not they run.
+    pub(super) fn member_hosts(&self) -> Vec<Host> {
+        self.hosts()
+            .filter(|host| self.role(*host) != Role::Outsider)
+            .collect()
+    }
+
+    pub(super) fn role(&self, host: Host) -> Role {
+        self.servers[host].borrow().role
+    }
+
+    pub(super) fn set_role(&self, host: Host, role: Role) {
+        self.servers[host].borrow_mut().role = role;
+    }
+
+    /// Whether a node has refused to run since the operator started it, and does not run now.
+    pub(super) fn has_refused(&self, host: Host) -> bool {
+        self.servers[host].borrow().refused_at.is_some() && self.node(host).is_none()
     }
 
     pub(super) fn is_on(&self, host: Host) -> bool {
@@ -123,9 +164,14 @@ impl World {
     pub(super) fn start(&self, host: Host) {
         let server = &mut *self.servers[host].borrow_mut();
         server.is_on = true;
+        server.started_at = Instant::now();
         server.refused_at = None;
         server.create_store_dir();
-        server.machine.set_flags(&self.setup.flags(server.is_founder));
+
+        let usual_flags = self.setup.flags(server.is_founder);
+        server
+            .machine
+            .set_flags(server.flags.as_ref().unwrap_or(&usual_flags));
         server.machine.start();
     }
 
@@ -161,6 +207,9 @@ impl World {
         server.machine.restore_disks(disks);
         server.is_stranger = false;
         server.set_aside.clear();
+        if server.role == Role::Intact {
+            server.role = Role::Affected;
+        }
     }
 
     pub(super) fn take_image(&self, host: Host, epoch: Option<u64>) {
@@ -255,6 +304,8 @@ impl World {
     }
 
     fn note_exit(&self, host: Host, exit: &Exit) -> Checked {
+        self.check_exit(host, exit)?;
+
         match exit {
             Exit::Restart(why) => {
                 self.trace.say(format_args!("node {host} restarts: {why}"));

@@ -1,7 +1,9 @@
 //! One cluster whose members lose their disks, or get earlier images of them, and start in any order.
 //!
 //! A run alternates between normal operation, in which images are taken, and an `incident`. An `operator` then replaces the members that do
-//! not serve. The run ends early if no quorum is left, because `quorate recover` needs real directories.
+//! not serve. The run ends early if no quorum is left.
+//!
+//! About half of the seeds play one of the `situations` instead, in which a second cluster or a false fork could arise.
 //!
 //! | check | module |
 //! | --- | --- |
@@ -9,7 +11,8 @@
 //! | no node destroys the last copy of an acknowledged write | `ledger` |
 //! | nothing is lost if a member with all acknowledged writes is reachable when the others start | `incident`, `ledger` |
 //! | the status reports a fork, and its commands lead to a healthy cluster | `forks`, `operator` |
-//! | an intact majority serves | `operator` |
+//! | an intact majority serves, and is never called forked | `majority` |
+//! | members that a recovery gave up stop for good, and keep their data | `situations::recovery` |
 
 mod clients;
 mod contents;
@@ -17,8 +20,10 @@ mod forks;
 mod incident;
 mod ledger;
 mod machines;
+mod majority;
 mod operator;
 mod setup;
+mod situations;
 
 use std::{
     cell::{Cell, RefCell},
@@ -31,6 +36,7 @@ use std::{
 
 use tokio::time::sleep;
 
+pub(crate) use self::setup::Situation;
 use self::{clients::Answers, forks::Forks, ledger::Ledger, machines::Server, setup::Setup};
 use crate::{
     net::{Host, Net},
@@ -58,7 +64,7 @@ struct World {
     net: Arc<Net>,
     files: Box<Path>,
     random: RefCell<Random>,
-    /// By host, including those that have not joined yet.
+    /// By host, including those that have not joined yet, and one spare machine for each voter.
     servers: Vec<RefCell<Server>>,
     /// The number of hosts in use.
     size: Cell<usize>,
@@ -73,13 +79,14 @@ struct World {
 }
 
 /// Runs a seed. Must be called inside the simulation's runtime.
-pub(crate) async fn play(seed: u64, files: &Path, shown: bool) -> Outcome {
-    let world = World::new(seed, files, shown);
+pub(crate) async fn play(seed: u64, situation: Situation, files: &Path, shown: bool) -> Outcome {
+    let world = World::new(seed, situation.for_seed(seed), files, shown);
     world.trace.say(format_args!("{:?}", world.setup));
     let ended = tokio::select! {
         biased;
         ended = Box::pin(world.operate()) => ended,
         ended = Box::pin(world.supervise()) => ended,
+        ended = Box::pin(world.watch_intact_members()) => ended,
         ended = Box::pin(world.keep_reading()) => ended,
         ended = Box::pin(world.keep_writing()) => ended,
     };
@@ -93,11 +100,11 @@ pub(crate) async fn play(seed: u64, files: &Path, shown: bool) -> Outcome {
 }
 
 impl World {
-    fn new(seed: u64, files: &Path, shown: bool) -> World {
+    fn new(seed: u64, situation: Situation, files: &Path, shown: bool) -> World {
         let trace = Arc::new(Trace::new(shown));
         let verdict = Verdict::new(trace.clone());
         let mut random = Random::of(seed, "restores");
-        let setup = Setup::draw(&mut random);
+        let setup = Setup::draw(situation, &mut random);
         let net = Net::new(
             trace.clone(),
             Random::of(seed, "network"),
@@ -107,7 +114,7 @@ impl World {
         let server = |host| Server::new(host, &setup, (&net, &trace, &verdict), &outside, seed);
         World {
             seed,
-            servers: (0..setup.voters).map(server).map(RefCell::new).collect(),
+            servers: (0..2 * setup.voters).map(server).map(RefCell::new).collect(),
             size: Cell::new(setup.cluster.nodes),
             files: files.into(),
             random: RefCell::new(random),
@@ -125,6 +132,20 @@ impl World {
     }
 
     async fn operate(&self) -> Checked {
+        self.count(&format!("situation: {}", self.setup.situation.name()));
+        match self.setup.situation {
+            Situation::Any | Situation::Disks => Box::pin(self.play_incidents()).await?,
+            Situation::Recovery => Box::pin(self.play_recovery()).await?,
+            Situation::PracticeRecovery => Box::pin(self.play_practice_recovery()).await?,
+            Situation::MovedCluster => Box::pin(self.play_moved_cluster()).await?,
+            Situation::EmptyFounder => Box::pin(self.play_empty_founder()).await?,
+            Situation::MissedTerms => Box::pin(self.play_missed_terms()).await?,
+            Situation::SecondProcess => Box::pin(self.play_second_process()).await?,
+        }
+        self.check_copies()
+    }
+
+    async fn play_incidents(&self) -> Checked {
         let mut foreign = self.foreign_volume().await;
         self.found().await?;
         for _ in 0..self.setup.incidents {
@@ -134,7 +155,7 @@ impl World {
                 break;
             }
         }
-        self.check_copies()
+        Ok(())
     }
 
     fn outcome(&self) -> Outcome {

@@ -9,6 +9,7 @@ use super::{
     Checked, DEADLINE, POLL, World,
     clients::{Answers, Membership},
     forks::FORKED,
+    machines::Role,
 };
 use crate::{
     host::Disks,
@@ -84,7 +85,7 @@ impl World {
     }
 
     /// Whether every machine runs a voter that serves, and there is no other member.
-    fn is_whole(&self) -> bool {
+    pub(super) fn is_whole(&self) -> bool {
         let size = self.size.get();
         let is_complete = |node: kv_node::Node| node.voters() == size && node.members().len() == size;
         let serves = sides(&self.answers.borrow())
@@ -93,7 +94,7 @@ impl World {
         serves && self.hosts().all(|host| self.node(host).is_some_and(is_complete))
     }
 
-    async fn until(&self, otherwise: &str, condition: impl Fn() -> bool) -> Checked {
+    pub(super) async fn until(&self, otherwise: &str, condition: impl Fn() -> bool) -> Checked {
         let began = Instant::now();
         while !condition() {
             if began.elapsed() > DEADLINE {
@@ -148,10 +149,7 @@ impl World {
 
     /// Whether each node serves or has said why it does not, or too many refuse to run for the others to serve.
     fn is_clear(&self, main: Option<&Side>) -> bool {
-        let is_refused = |host: &Host| {
-            let server = self.servers[*host].borrow();
-            server.is_stranger || (server.refused_at.is_some() && server.machine.node().is_none())
-        };
+        let is_refused = |host: &Host| self.servers[*host].borrow().is_stranger || self.has_refused(*host);
         let Some(main) = main else {
             return self.hosts().filter(is_refused).count() * 2 > self.size.get();
         };
@@ -185,6 +183,7 @@ impl World {
         })
         .await?;
         self.until_no_errors(asked).await?;
+        self.hosts().for_each(|host| self.set_role(host, Role::Intact));
         if !advised.is_empty() {
             self.count("forks repaired as the status advises");
         }
@@ -252,17 +251,17 @@ impl World {
         }
     }
 
-    fn members(&self, host: Host) -> Vec<MemberInfo> {
+    pub(super) fn members(&self, host: Host) -> Vec<MemberInfo> {
         self.node(host).map(|node| node.members()).unwrap_or_default()
     }
 
-    async fn remove(&self, asked: Host, id: u64) -> Checked {
+    pub(super) async fn remove(&self, asked: Host, id: u64) -> Checked {
         let is_done = |members: &[MemberInfo]| members.iter().all(|member| member.id != id);
         self.change(asked, Change::Remove { id }, is_done).await
     }
 
     /// Adds a voter, starts it with the flags for an existing cluster, and waits until it serves.
-    async fn add(&self, asked: Host, host: Host) -> Checked {
+    pub(super) async fn add(&self, asked: Host, host: Host) -> Checked {
         let peer_urls = vec![Net::peer_url(host)];
         let is_done = |members: &[MemberInfo]| members.iter().any(|member| member.peer_urls == peer_urls);
         let change = Change::Add {

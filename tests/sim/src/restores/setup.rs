@@ -1,13 +1,84 @@
 //! The cluster setup that a seed chooses, and the resulting node flags.
 
+use std::ops::Range;
+
+use clap::ValueEnum;
+
 use crate::{
     net::{Host, Net, Weather},
     plan::ClusterSettings,
     random::Random,
 };
 
+/// A snapshot count that no run reaches, so that members catch up from the log.
+pub(super) const NO_SNAPSHOTS: u64 = 1000;
+
+/// What happens to the cluster in a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Situation {
+    /// The seed chooses one of the others
+    Any,
+    /// Members get empty disks, earlier images, or the volume of another cluster
+    Disks,
+    /// The machines that a recovery gave up come back
+    Recovery,
+    /// A copy is recovered at another address while production runs
+    PracticeRecovery,
+    /// The cluster moves to new machines, and the old ones start with empty disks
+    MovedCluster,
+    /// The sole founder of a grown cluster restarts with an empty disk
+    EmptyFounder,
+    /// A member misses many terms, catches up, and is killed before its store is synced
+    MissedTerms,
+    /// A second process starts on a copy of a running member's disk
+    SecondProcess,
+}
+
+impl Situation {
+    /// The name on the command line.
+    pub(crate) fn name(self) -> String {
+        let value = self.to_possible_value().expect("no variant is skipped");
+        value.get_name().to_owned()
+    }
+
+    /// Resolves [`Situation::Any`]. The choice has its own random stream, so naming the result repeats the same run.
+    pub(super) fn for_seed(self, seed: u64) -> Situation {
+        if self != Situation::Any {
+            return self;
+        }
+
+        // Replaced disks have by far the most variations.
+        let mut random = Random::of(seed, "situation");
+        if random.percent(40) {
+            return Situation::Disks;
+        }
+
+        let mut situations = Situation::value_variants().to_vec();
+        situations.retain(|situation| *situation != Situation::Any);
+        *random.pick(&situations)
+    }
+
+    /// The number of founders, and the number of voters that the cluster grows to.
+    fn draw_sizes(self, random: &mut Random) -> (usize, usize) {
+        let sizes: &[usize] = match self {
+            Situation::Any | Situation::Disks => &[1, 3, 3, 3, 3, 3, 3, 5, 5, 5],
+            Situation::MovedCluster => &[1, 3],
+            Situation::MissedTerms => &[3],
+            _ => &[3, 3, 3, 5],
+        };
+        let voters = *random.pick(sizes);
+        if self == Situation::EmptyFounder {
+            return (1, voters);
+        }
+
+        let grows = voters > 1 && random.percent(25);
+        (if grows { voters - 2 } else { voters }, voters)
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Setup {
+    pub situation: Situation,
     /// `cluster.nodes` counts the founders. The other voters join later, so that images from a smaller cluster exist.
     pub cluster: ClusterSettings,
     pub voters: usize,
@@ -19,15 +90,19 @@ pub(super) struct Setup {
 }
 
 impl Setup {
-    pub(super) fn draw(random: &mut Random) -> Setup {
-        let voters: usize = *random.pick(&[1, 3, 3, 3, 3, 3, 3, 5, 5, 5]);
-        let grows = voters > 1 && random.percent(25);
+    pub(super) fn draw(situation: Situation, random: &mut Random) -> Setup {
+        let (founders, voters) = situation.draw_sizes(random);
+        let snapshot_counts = match situation {
+            Situation::MissedTerms => [8, NO_SNAPSHOTS, NO_SNAPSHOTS, NO_SNAPSHOTS],
+            _ => [3, 3, 8, NO_SNAPSHOTS],
+        };
+
         let cluster = ClusterSettings {
             first_host: 0,
-            nodes: if grows { voters - 2 } else { voters },
+            nodes: founders,
             heartbeat_ms: 200,
             election_ms: 600,
-            snapshot_count: *random.pick(&[3, 3, 8, 1000]),
+            snapshot_count: *random.pick(&snapshot_counts),
             sync_ms_max: random.among(0..5),
             drift_ppm: Vec::new(),
             weather: Weather {
@@ -42,9 +117,11 @@ impl Setup {
             diagnoses: false,
         };
         Setup {
+            situation,
             cluster,
             voters,
-            joins: random.percent(50),
+            // With `--join`, a founder would know the addresses of the later members.
+            joins: random.percent(50) && situation != Situation::EmptyFounder,
             incidents: *random.pick(&[1, 1, 2, 3]),
             stranger: (voters > 1 && random.percent(15)).then(|| random.below(voters as u64) as Host),
         }
@@ -52,7 +129,12 @@ impl Setup {
 
     /// The flags of a founder, or those of a member that joins the existing cluster.
     pub(super) fn flags(&self, is_founder: bool) -> String {
-        let list = |entry: fn(Host) -> String| (0..self.voters).map(entry).collect::<Vec<_>>().join(",");
+        self.flags_listing(0..self.voters, is_founder)
+    }
+
+    /// Like [`Setup::flags`], for a cluster on these hosts.
+    pub(super) fn flags_listing(&self, hosts: Range<Host>, is_founder: bool) -> String {
+        let list = |entry: fn(Host) -> String| hosts.clone().map(entry).collect::<Vec<_>>().join(",");
         let addresses = list(|host| Net::peer_url(host).replace("http://", ""));
         let members = list(|host| format!("n{host}={}", Net::peer_url(host)));
         match (self.joins, is_founder) {

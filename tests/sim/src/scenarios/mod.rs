@@ -10,6 +10,8 @@
 
 mod autopilot;
 mod cluster;
+mod duplicates;
+mod last_copies;
 mod leader_transfer;
 mod leases;
 mod lost_quorum;

@@ -9,10 +9,11 @@ const SEEDS: [u64; 2] = [7, 29];
 const FURTHER_SEEDS: Range<u64> = 100..160;
 
 /// What the runs must reach, or the checks would have nothing to check.
-const CASES: [&str; 7] = [
+const CASES: [&str; 8] = [
     "forks",
     "forks repaired as the status advises",
     "incidents that must lose nothing",
+    "intact majorities beside replaced disks",
     "outvoted members",
     "snapshots",
     "starts with withheld votes",
@@ -23,7 +24,7 @@ const CASES: [&str; 7] = [
 fn seeds_hold_and_reach_each_case() {
     let mut counts = BTreeMap::from(CASES.map(|case| (case, 0)));
     for seed in SEEDS.into_iter().chain(FURTHER_SEEDS) {
-        let outcome = run_with(seed, 0, &["--restores"]);
+        let outcome = run_with(seed, 0, &["--restores=disks"]);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
         for (case, count) in &mut counts {
             *count += outcome.counts.get(*case).unwrap_or(&0);
@@ -40,14 +41,29 @@ fn seeds_hold_and_reach_each_case() {
 #[test]
 fn a_side_with_the_majority_serves() {
     for seed in [430_157, 430_127, 500_898, 500_959] {
-        let outcome = run_with(seed, 0, &["--restores"]);
+        let outcome = run_with(seed, 0, &["--restores=disks"]);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
     }
 }
 
 #[test]
+fn no_situation_leads_to_two_clusters_or_a_false_fork() {
+    for situation in [
+        "recovery",
+        "practice-recovery",
+        "moved-cluster",
+        "empty-founder",
+        "missed-terms",
+        "second-process",
+    ] {
+        let outcome = run_with(0, 0, &[&format!("--restores={situation}")]);
+        assert_eq!(outcome.violations, [""; 0], "{situation}: {outcome:?}");
+    }
+}
+
+#[test]
 fn the_same_seed_gives_the_same_trace() {
-    let [first, second] = [(); 2].map(|()| run_with(11, 0, &["--restores"]));
+    let [first, second] = [(); 2].map(|()| run_with(11, 0, &["--restores=disks"]));
     assert!(first.acknowledged > 0, "{first:?}");
     assert_eq!(
         (first.trace, first.notes, first.counts),

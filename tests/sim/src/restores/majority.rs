@@ -1,0 +1,152 @@
+//! The opposite of fork detection: while a majority of the members is intact and connected, it serves and is never called forked.
+
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    Checked, DEADLINE, POLL, World,
+    forks::{FORKED, is_outvoted},
+    machines::Role,
+};
+use crate::{host::Exit, net::Host};
+
+/// The time in which members that were started have compared their logs. Before that, one of them may have met only restored members.
+const CONNECTING: Duration = Duration::from_secs(2);
+
+impl World {
+    /// The intact members that have run for at least `uptime`. Empty unless they are a majority.
+    fn intact_majority(&self, uptime: Duration) -> Vec<Host> {
+        let mut hosts = self.member_hosts();
+        let size = hosts.len();
+        hosts.retain(|host| {
+            let server = self.servers[*host].borrow();
+            server.role == Role::Intact && server.is_on && server.started_at.elapsed() >= uptime
+        });
+        if hosts.len() * 2 > size { hosts } else { Vec::new() }
+    }
+
+    fn are_all_intact(&self) -> bool {
+        self.hosts().all(|host| self.role(host) != Role::Affected)
+    }
+
+    /// The members that have no reason to stop. If all are intact, it does not matter how many of them run.
+    fn protected_members(&self) -> Vec<Host> {
+        if self.are_all_intact() {
+            self.member_hosts()
+        } else {
+            self.intact_majority(CONNECTING)
+        }
+    }
+
+    /// Stops counting lagging members as intact if a replaced disk starts before an intact majority runs. Together they can elect a
+    /// leader that lacks committed entries, and that is a real fork. `order` lists the machines that are about to start.
+    pub(super) fn exclude_lagging_members(&self, order: &[Host]) -> Checked {
+        let is_intact = |host: &Host| self.role(*host) == Role::Intact;
+        let running = self.hosts().filter(|host| self.is_on(*host)).count();
+        let starting = order
+            .iter()
+            .copied()
+            .filter(|host| !self.servers[*host].borrow().is_stranger);
+        if (running + starting.take_while(is_intact).count()) * 2 > self.size.get() {
+            return Ok(());
+        }
+
+        let mut log_ends = Vec::new();
+        for host in self.hosts().filter(is_intact) {
+            log_ends.push((host, self.contents(host)?.log_end));
+        }
+
+        let latest = log_ends.iter().filter_map(|(_, end)| *end).max();
+        for (host, end) in log_ends {
+            if end < latest {
+                self.set_role(host, Role::Affected);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns only with a violation.
+    pub(super) async fn watch_intact_members(&self) -> Checked {
+        loop {
+            sleep(POLL).await;
+            for host in self.protected_members() {
+                if self.node(host).is_some_and(|node| is_outvoted(&node)) {
+                    return Err(format!(
+                        "an intact majority is called forked: node {host} says that it is outvoted"
+                    ));
+                }
+            }
+        }
+    }
+
+    /// The supervisor would otherwise hide such an exit by starting the node again.
+    pub(super) fn check_exit(&self, host: Host, exit: &Exit) -> Checked {
+        let (Exit::Restart(why) | Exit::Error(why)) = exit;
+        if self.protected_members().contains(&host) {
+            return Err(format!(
+                "an intact majority does not serve: node {host} exits: {why}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks both the service and the status of an intact majority, if there is one.
+    pub(super) async fn check_majority(&self) -> Checked {
+        self.check_majority_serves().await?;
+        self.check_majority_status().await
+    }
+
+    /// Waits until each member of an intact majority has answered a read and acknowledged a write.
+    pub(super) async fn check_majority_serves(&self) -> Checked {
+        let hosts = self.intact_majority(Duration::ZERO);
+        try_join_all(hosts.into_iter().map(|host| self.until_serves(host))).await?;
+        Ok(())
+    }
+
+    async fn until_serves(&self, host: Host) -> Checked {
+        let began = Instant::now();
+        while self.probe(host).await.is_none() || !self.write(host).await {
+            if began.elapsed() > DEADLINE {
+                let readiness = self.node(host).map(|node| node.checks());
+                return Err(format!(
+                    "an intact majority does not serve: node {host} has {readiness:?}"
+                ));
+            }
+            sleep(POLL).await;
+        }
+        Ok(())
+    }
+
+    /// Asks one member of an intact majority for the status, which may blame a fork only on other members.
+    pub(super) async fn check_majority_status(&self) -> Checked {
+        let hosts = self.intact_majority(Duration::ZERO);
+        let Some(asked) = self.pick(&hosts) else {
+            return Ok(());
+        };
+        if !self.are_all_intact() {
+            self.count("intact majorities beside replaced disks");
+        }
+
+        let findings = self.findings(asked).await;
+        let findings = findings.ok_or(format!(
+            "an intact majority does not serve: node {asked} has no status"
+        ))?;
+        let Some(fork) = findings.iter().find(|finding| finding.code == FORKED) else {
+            return Ok(());
+        };
+
+        let is_blamed = hosts.iter().filter_map(|host| self.node(*host)).any(|node| {
+            let id = format!("{:x}", node.identity().member_id);
+            fork.culprits.contains(&id) || fork.suspects.contains(&id)
+        });
+        if is_blamed || self.are_all_intact() {
+            return Err(format!(
+                "an intact majority is called forked: node {asked} reports: {}",
+                fork.problem.text
+            ));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,65 @@
+//! A member misses more terms than a log summary holds, catches up, and is killed before its store is synced. Its store then ends in a
+//! term that no summary has any more. No disk is replaced, so any report of a fork is false.
+
+use tokio::time::{Instant, sleep};
+
+use super::PROBE_PAUSE;
+use crate::{
+    net::Host,
+    restores::{Checked, DEADLINE, World, setup::NO_SNAPSHOTS},
+};
+
+/// The number of terms in a log summary.
+const REMEMBERED_TERMS: usize = 64;
+
+impl World {
+    pub(in crate::restores) async fn play_missed_terms(&self) -> Checked {
+        self.prepare_cluster().await?;
+        let mut others = self.member_hosts();
+        self.shuffle(&mut others);
+        let absent = others.remove(0);
+
+        self.take_down(absent).await?;
+        self.check_majority_serves().await?;
+        let terms = REMEMBERED_TERMS + 2 + self.below(8);
+        for host in others.iter().cycle().take(terms) {
+            self.make_leader(*host).await?;
+        }
+
+        self.catch_up_and_crash(absent).await?;
+        self.start_members().await?;
+        self.check_majority_status().await?;
+
+        // The returned member gets the longest log, so only it can win the last election.
+        self.stop(&[others[0]]).await?;
+        self.check_majority_serves().await?;
+        self.inject(|| self.crash(others[1]))?;
+        self.start(others[0]);
+        self.check_majority().await
+    }
+
+    /// Transfers the leadership, and waits until the new term has a committed entry.
+    async fn make_leader(&self, host: Host) -> Checked {
+        let node = self.node(host).ok_or(format!("node {host} has stopped"))?;
+        let deadline = Instant::now() + DEADLINE;
+        while Instant::now() < deadline {
+            self.transfer_leadership(host).await;
+            if node.read_barrier(deadline).await.is_ok() && node.leader() == Some(node.identity().member_id) {
+                return Ok(());
+            }
+            sleep(PROBE_PAUSE).await;
+        }
+        Err(format!("node {host} does not take over the leadership"))
+    }
+
+    async fn catch_up_and_crash(&self, host: Host) -> Checked {
+        // A stalled store could not install a snapshot.
+        let uses_log = self.setup.cluster.snapshot_count == NO_SNAPSHOTS;
+        self.servers[host].borrow().machine.stall_store(uses_log);
+        self.start_members().await?;
+
+        self.inject(|| self.crash(host))?;
+        self.servers[host].borrow().machine.stall_store(false);
+        Ok(())
+    }
+}

@@ -1,0 +1,109 @@
+//! Situations in which a second cluster or a false fork could arise. This file has the steps that they share.
+
+mod empty_founder;
+mod missed_terms;
+mod moved_cluster;
+mod recovery;
+mod second_process;
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use super::{Checked, DEADLINE, POLL, World, machines::Role};
+use crate::net::{Host, Net};
+
+/// How long a node is watched for something that it must not do. It covers an election, and a restart by the supervisor.
+const OBSERVATION: Duration = Duration::from_secs(3);
+/// Pause between two reads from a node that must not serve, not even briefly.
+const PROBE_PAUSE: Duration = Duration::from_millis(20);
+
+impl World {
+    /// Creates a cluster with some history, in which all members serve.
+    async fn prepare_cluster(&self) -> Checked {
+        self.found().await?;
+        self.grow().await?;
+        self.disturb(self.below(6)).await?;
+        self.start_members().await
+    }
+
+    /// Starts the members that are down, and waits until all serve.
+    async fn start_members(&self) -> Checked {
+        for host in self.member_hosts() {
+            if !self.is_on(host) {
+                self.start(host);
+            }
+        }
+        self.check_majority_serves().await
+    }
+
+    /// Shuts a node down, kills it, or cuts its power.
+    async fn take_down(&self, host: Host) -> Checked {
+        if self.percent(50) {
+            self.stop(&[host]).await
+        } else {
+            self.inject(|| self.crash(host))
+        }
+    }
+
+    /// Restarts the members one by one, or sometimes all at once.
+    async fn restart_members(&self) -> Checked {
+        let mut hosts = self.member_hosts();
+        self.shuffle(&mut hosts);
+
+        let at_once = if self.percent(25) { hosts.len() } else { 1 };
+        for group in hosts.chunks(at_once) {
+            self.stop(group).await?;
+            self.start_members().await?;
+        }
+        Ok(())
+    }
+
+    /// Takes a spare machine into use.
+    fn add_machine(&self, role: Role) -> Host {
+        let host = self.size.get();
+        self.size.set(host + 1);
+        self.set_role(host, role);
+        host
+    }
+
+    fn set_flags(&self, host: Host, flags: String) {
+        self.servers[host].borrow_mut().flags = Some(flags);
+    }
+
+    /// Gives a machine the name of a member, and flags that list either the whole cluster or only that machine.
+    fn configure_as_copy(&self, host: Host, original: Host) {
+        let peers = if self.percent(50) {
+            self.setup.flags(false)
+        } else {
+            format!("--initial-cluster=n{original}={}", Net::peer_url(host))
+        };
+        self.set_flags(host, format!("--name=n{original} {peers}"));
+    }
+
+    /// Waits until a node outside the cluster answers reads.
+    async fn until_outsider_serves(&self, host: Host) -> Checked {
+        let began = Instant::now();
+        while self.probe(host).await.is_none() {
+            if began.elapsed() > DEADLINE {
+                return Err(format!("the separate cluster on node {host} does not serve"));
+            }
+            sleep(POLL).await;
+        }
+        Ok(())
+    }
+
+    /// Fails with `violation` if one of these nodes answers a read during the [`OBSERVATION`].
+    async fn check_none_serves(&self, hosts: &[Host], violation: &str) -> Checked {
+        let began = Instant::now();
+        while began.elapsed() < OBSERVATION {
+            let answers = join_all(hosts.iter().map(|host| self.probe(*host))).await;
+            if let Some(index) = answers.iter().position(Option::is_some) {
+                return Err(format!("{violation}: node {} answers a read", hosts[index]));
+            }
+            sleep(PROBE_PAUSE).await;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,68 @@
+//! A cluster moves to new machines, whose flags still list the old ones. Those are wiped and found another cluster, which must not
+//! affect the real one.
+
+use crate::{
+    host::Disks,
+    net::Host,
+    restores::{Checked, World, machines::Role},
+};
+
+impl World {
+    pub(in crate::restores) async fn play_moved_cluster(&self) -> Checked {
+        self.prepare_cluster().await?;
+        let old_hosts = self.member_hosts();
+        self.move_members(&old_hosts).await?;
+
+        if self.percent(20) {
+            self.start_practice_recovery(self.member_hosts()[0], old_hosts[0])
+                .await?;
+        } else {
+            self.found_again().await?;
+        }
+
+        self.restart_members().await?;
+        self.pause(0..2_000).await;
+        self.check_majority().await
+    }
+
+    /// Replaces the members one by one, or adds all new ones first.
+    async fn move_members(&self, old_hosts: &[Host]) -> Checked {
+        let at_once = if self.percent(50) { old_hosts.len() } else { 1 };
+        for group in old_hosts.chunks(at_once) {
+            let oldest = group[0];
+            for _ in group {
+                let host = self.add_machine(Role::Intact);
+                self.set_flags(host, self.setup.flags_listing(oldest..host + 1, false));
+                self.add(oldest, host).await?;
+            }
+            for host in group {
+                self.remove_and_wipe(*host).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn remove_and_wipe(&self, host: Host) -> Checked {
+        let node = self.node(host).ok_or(format!("node {host} has stopped"))?;
+        let newest = self.size.get() - 1;
+        self.set_role(host, Role::Outsider);
+        self.remove(newest, node.identity().member_id).await?;
+
+        self.stop(&[host]).await?;
+        self.inject(|| self.replace_disks(host, Disks::empty()))
+    }
+
+    /// Starts the wiped founders. With their usual static flags, they get the ID of the real cluster.
+    async fn found_again(&self) -> Checked {
+        let token = if self.percent(25) {
+            "--initial-cluster-token=other"
+        } else {
+            ""
+        };
+        for host in 0..self.setup.cluster.nodes {
+            self.set_flags(host, format!("{} {token}", self.setup.flags(true)));
+            self.start(host);
+        }
+        self.until_outsider_serves(0).await
+    }
+}

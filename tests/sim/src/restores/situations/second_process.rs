@@ -1,0 +1,71 @@
+//! A second process starts at another address, on a copy of a member's disk. The member still responds, so it must keep its place.
+
+use tokio::time::{Instant, sleep};
+
+use super::{OBSERVATION, PROBE_PAUSE};
+use crate::{
+    net::{Host, Net},
+    restores::{Checked, World, machines::Role},
+};
+
+impl World {
+    pub(in crate::restores) async fn play_second_process(&self) -> Checked {
+        self.prepare_cluster().await?;
+        let original = self.below(self.size.get());
+        let disks = self.servers[original].borrow().machine.copy_disks();
+        if self.percent(40) {
+            // An outdated copy takes another path: it may try to replace its member with a new one.
+            self.disturb(3).await?;
+            self.start_members().await?;
+        }
+
+        let copy = self.add_machine(Role::Outsider);
+        self.configure_as_copy(copy, original);
+        self.inject(|| self.replace_disks(copy, disks))?;
+        self.start(copy);
+        self.check_not_displaced(original, copy).await?;
+
+        self.transfer_leadership(self.below(self.setup.voters)).await;
+        self.check_not_displaced(original, copy).await?;
+        self.check_majority().await?;
+
+        // Nothing that the copy has told the others may count against the member at its next start.
+        self.take_down(copy).await?;
+        self.take_down(original).await?;
+        self.start_members().await
+    }
+
+    async fn check_not_displaced(&self, original: Host, copy: Host) -> Checked {
+        let node = self
+            .node(original)
+            .ok_or(format!("node {original} has stopped"))?;
+        let id = node.identity().member_id;
+        let urls = [Net::peer_url(original)];
+
+        let began = Instant::now();
+        while began.elapsed() < OBSERVATION {
+            for (host, node) in self.nodes() {
+                if !node
+                    .members()
+                    .iter()
+                    .any(|member| member.id == id && member.peer_urls == urls)
+                {
+                    return Err(format!(
+                        "a copy displaces its member: node {host} no longer lists node {original}"
+                    ));
+                }
+            }
+            if self
+                .probe(copy)
+                .await
+                .is_some_and(|answer| answer.member_id == id)
+            {
+                return Err(format!(
+                    "a copy displaces its member: it serves as node {original}"
+                ));
+            }
+            sleep(PROBE_PAUSE).await;
+        }
+        Ok(())
+    }
+}
