@@ -45,8 +45,14 @@ impl When {
         {
             return Ok(when);
         }
-        let zone = is_local.then(TimeZone::system);
-        pasted::read(text, Timestamp::now(), zone.as_ref()).map_err(|why| why.to_string())
+
+        let now = Timestamp::now();
+        let when = match is_local.then(local_zone).transpose() {
+            Ok(zone) => pasted::read(text, now, zone.as_ref()),
+            Err(unreadable) if pasted::needs_local_zone(text, now) => Err(unreadable),
+            Err(_) => pasted::read(text, now, None),
+        };
+        when.map_err(|why| why.to_string())
     }
 
     /// The forms that need neither a clock nor a zone.
@@ -100,6 +106,17 @@ pub fn mistaken_for_revision(revision: i64) -> Option<String> {
     Some(format!(
         "the store has not reached revision {revision}; if that is a time since 1970, write @{seconds}"
     ))
+}
+
+/// The zone of this machine. Without any setting, as in many containers, that is UTC.
+fn local_zone() -> Result<TimeZone, pasted::Refusal> {
+    match (TimeZone::try_system(), std::env::var_os("TZ")) {
+        (Ok(zone), _) => Ok(zone),
+        (Err(_), None) => Ok(TimeZone::UTC),
+        (Err(_), Some(value)) => Err(pasted::Refusal::UnreadableTz(
+            value.to_string_lossy().into_owned(),
+        )),
+    }
 }
 
 fn at(unix_ms: i64) -> Option<When> {

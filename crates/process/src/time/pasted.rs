@@ -32,6 +32,7 @@ pub(super) enum Refusal {
     NoZone,
     AmbiguousZone(String),
     UnknownZone(String),
+    UnreadableTz(String),
     Seconds,
     Repeated(Offset, Offset),
     Skipped,
@@ -55,6 +56,10 @@ impl fmt::Display for Refusal {
             Refusal::UnknownZone(name) => write!(
                 f,
                 "the time zone {name} is not known here: replace it by an offset such as +01:00"
+            ),
+            Refusal::UnreadableTz(value) => write!(
+                f,
+                "the time zone in TZ={value:?} is not known here: set TZ to a name such as Europe/Berlin, or write the date and an offset such as +01:00"
             ),
             Refusal::Seconds => {
                 f.write_str("a time since 1970 is written in seconds after an @, as in @1772375400.5")
@@ -84,6 +89,17 @@ pub(super) fn read(text: &str, now: Timestamp, local: Option<&TimeZone>) -> Resu
         return Err(Refusal::Seconds);
     }
     super::at(absolute(&text, now, local)?.as_millisecond()).ok_or(Refusal::Unknown)
+}
+
+/// Whether a text names no zone, or names its day relative to the local date.
+pub(super) fn needs_local_zone(text: &str, now: Timestamp) -> bool {
+    let has_relative_day =
+        |parts: Parts<'_>| matches!(parts.day, Day::Today | Day::Yesterday | Day::Tomorrow);
+    match read(text, now, None) {
+        Err(Refusal::NoZone | Refusal::AmbiguousDay) => true,
+        Ok(When::At(_)) => forms::split(&tidied(text)).is_ok_and(has_relative_day),
+        _ => false,
+    }
 }
 
 /// Removes what has no meaning: the brackets of logs, special spaces, and the comma or "at" before the time of day.
