@@ -93,6 +93,7 @@ pub(crate) fn apply(live: &Live, entries: &[LogEntry<'_>], raft: Bytes) -> Resul
         };
         let attribution = core.state.attribute(command);
         let before = core.state.revision();
+        let compacted_before = core.state.compacted();
         match core.state.apply(&values, command, &mut effects) {
             Ok(outcome) => {
                 let revision = outcome.revision;
@@ -109,6 +110,10 @@ pub(crate) fn apply(live: &Live, entries: &[LogEntry<'_>], raft: Bytes) -> Resul
                 outcomes.push(outcome);
             }
             Err(missing) => return Err(give_up(live, missing)),
+        }
+        // A standby may never have received what its source has compacted.
+        if core.state.compacted() != compacted_before && core.state.source().is_some() {
+            core.give_up_compacted();
         }
         written.append(&mut effects);
     }

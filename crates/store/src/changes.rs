@@ -5,7 +5,7 @@
 
 use kv_core::{Changes, MetadataStep, Position};
 
-use crate::{HistoryError, HistoryLimits, Store};
+use crate::{HistoryError, HistoryLimits, Store, live::Visibility, times::stored_authors};
 
 /// Records that are read at a time, unless one revision has more.
 const RECORDS_MAX: usize = 1 << 15;
@@ -16,7 +16,16 @@ impl Store {
     ///
     /// # Errors
     /// [`HistoryError::Compacted`] if some of them are compacted.
-    pub fn changes(&self, mut from: Position, bytes_max: usize) -> Result<Changes, HistoryError> {
+    pub fn changes(&self, from: Position, bytes_max: usize) -> Result<Changes, HistoryError> {
+        self.visible_changes(from, bytes_max, Visibility::Uncompacted)
+    }
+
+    pub(crate) fn visible_changes(
+        &self,
+        mut from: Position,
+        bytes_max: usize,
+        visibility: Visibility,
+    ) -> Result<Changes, HistoryError> {
         let live = self.live();
         let mut changes = Changes::default();
         let (end, source, steps) = {
@@ -35,11 +44,13 @@ impl Store {
             bytes_max,
             records_max: RECORDS_MAX,
         };
-        let mut history = self.history(from.revision + 1, |_| true, limits)?;
+        let mut history = self.visible_history(from.revision + 1, |_| true, limits, visibility)?;
         let last = history.through.min(end.revision);
         history.records.retain(|(at, _)| at.main <= last);
         changes.records = history.records;
-        changes.authors = self.authors(from.revision..=last, usize::MAX)?;
+        let first = live.core.read().oldest_revision(visibility).max(from.revision);
+        changes.authors =
+            stored_authors(&live, first..=last, usize::MAX).map_err(|fault| live.record_damage(fault))?;
         if changes
             .authors
             .first()

@@ -10,7 +10,7 @@ use crate::{
     block::{Block, Unpacked},
     codec::Key,
     error::StoreFault,
-    live::Live,
+    live::{Live, Visibility},
     queue::Records,
     record::RecordView,
 };
@@ -59,8 +59,18 @@ impl Store {
         wanted: impl Fn(&[u8]) -> bool,
         limits: HistoryLimits,
     ) -> Result<History, HistoryError> {
+        self.visible_history(from, wanted, limits, Visibility::Uncompacted)
+    }
+
+    pub(crate) fn visible_history(
+        &self,
+        from: i64,
+        wanted: impl Fn(&[u8]) -> bool,
+        limits: HistoryLimits,
+        visibility: Visibility,
+    ) -> Result<History, HistoryError> {
         let live = self.live();
-        let current = self.readable(&live, from)?;
+        let current = self.readable(&live, from, visibility)?;
         let mut reading = Reading {
             records: Vec::new(),
             through: None,
@@ -79,7 +89,7 @@ impl Store {
             .map_err(|fault| live.record_damage(fault))?;
         reading.queued(&queued, start..end, &wanted);
         // A sweep may have removed records during the read, but only below the current compacted revision.
-        self.readable(&live, from)?;
+        self.readable(&live, from, visibility)?;
         Ok(History {
             records: reading.records,
             through: reading.through.unwrap_or(current.max(from - 1)),
@@ -87,13 +97,13 @@ impl Store {
     }
 
     /// The current revision, or an error if `from` is compacted.
-    fn readable(&self, live: &Live, from: i64) -> Result<i64, HistoryError> {
+    fn readable(&self, live: &Live, from: i64, visibility: Visibility) -> Result<i64, HistoryError> {
         let core = live.core.read();
         let compacted = match role(&core.state) {
             // A seeding standby has only what its source retained of compacted revisions, and keeps its own history as a
             // fallback.
             Role::Seeding { .. } => core.state.revision(),
-            _ => core.state.compacted(),
+            _ => core.oldest_revision(visibility),
         };
         if from < compacted {
             return Err(HistoryError::Compacted(compacted));

@@ -23,6 +23,11 @@ pub fn open(dir: &Path, options: Options, new_format: u32) -> Result<Store, Open
     Store::open_in(Home::open(dir, options.sled.clone(), new_format)?, options, dir)
 }
 
+/// Keeps compacted revisions readable for the archive.
+pub mod retained {
+    pub use crate::retained::*;
+}
+
 /// Repairs a damaged store.
 pub mod repair {
     pub use crate::repair::*;

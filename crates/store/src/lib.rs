@@ -59,6 +59,7 @@ mod record;
 mod removal;
 mod repair;
 mod repair_records;
+mod retained;
 mod salvage;
 mod saved_index;
 mod scrub;

@@ -44,6 +44,34 @@ pub(crate) struct Core {
     pub(crate) state: State,
     pub(crate) applied: Option<AppliedPoint>,
     pub(crate) journal: Journal,
+    /// All records and authors from this revision on are present. It is at most the compacted revision.
+    pub(crate) complete_from: i64,
+}
+
+/// Which revisions a read of the history may see.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Visibility {
+    Uncompacted,
+    Unswept,
+}
+
+impl Core {
+    pub(crate) fn oldest_revision(&self, visibility: Visibility) -> i64 {
+        match visibility {
+            Visibility::Uncompacted => self.state.compacted(),
+            Visibility::Unswept => self.complete_from,
+        }
+    }
+
+    /// Whether a sweep would destroy complete revisions beyond its limit.
+    pub(crate) fn retains(&self, sweep_limit: i64) -> bool {
+        self.state.compacted() > sweep_limit.max(self.complete_from)
+    }
+
+    /// Notes that compacted revisions may be incomplete from now on.
+    pub(crate) fn give_up_compacted(&mut self) {
+        self.complete_from = self.state.compacted();
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -115,6 +143,7 @@ impl Live {
         let queue = Arc::new(Queue::default());
         let entries = usize::try_from(cache_bytes / TYPICAL_VALUE_BYTES).unwrap_or(usize::MAX);
         let core = Core {
+            complete_from: state.compacted(),
             state,
             applied: meta.applied.clone(),
             journal: Journal::new(meta.applied.as_ref().map_or(0, |point| point.index)),

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicI64, AtomicU64, Ordering},
     },
 };
 
@@ -59,6 +59,8 @@ pub(crate) struct Inner {
     /// Locked during a sync.
     syncing: Mutex<()>,
     pub(crate) durable: AtomicU64,
+    /// See `retained::limit_sweeps`.
+    pub(crate) sweep_limit: AtomicI64,
     loaded: Loaded,
     /// Dropped last, so that everything in the directory is closed before it is unlocked.
     pub(crate) home: Home,
@@ -114,6 +116,7 @@ impl Store {
             applier: Mutex::new(()),
             syncing: Mutex::new(()),
             durable: AtomicU64::new(home.current().durable_index),
+            sweep_limit: AtomicI64::new(i64::MAX),
             loaded,
             home,
         };

@@ -144,6 +144,16 @@ impl Times {
 
 fn read(live: &Live, revisions: RangeInclusive<i64>, limit: usize) -> Result<Vec<Authorship>, StoreFault> {
     let from = live.core.read().state.compacted().max(*revisions.start());
+    stored_authors(live, from..=*revisions.end(), limit)
+}
+
+/// Includes the authors of compacted revisions that are not swept yet.
+pub(crate) fn stored_authors(
+    live: &Live,
+    revisions: RangeInclusive<i64>,
+    limit: usize,
+) -> Result<Vec<Authorship>, StoreFault> {
+    let from = *revisions.start();
     // The queue first: an author leaves it only once the engine has it.
     let queued = live.queue.authors(&(from..=*revisions.end()), limit);
     let through = queued

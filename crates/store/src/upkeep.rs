@@ -92,6 +92,15 @@ fn push(live: &Live, change: Change) {
 }
 
 fn sweep_step(live: &Live, upkeep: &mut Upkeep) -> Result<SweepStep, StoreFault> {
+    sweep_step_within(live, upkeep, i64::MAX)
+}
+
+/// Sweeps a slice, unless revisions after `limit` are compacted and still complete.
+pub(crate) fn sweep_step_within(
+    live: &Live,
+    upkeep: &mut Upkeep,
+    limit: i64,
+) -> Result<SweepStep, StoreFault> {
     live.admit()?;
     if !upkeep.sweep.is_due(&live.core.read().state) {
         return Ok(SweepStep::Clean);
@@ -102,9 +111,10 @@ fn sweep_step(live: &Live, upkeep: &mut Upkeep) -> Result<SweepStep, StoreFault>
     let sweep = &mut upkeep.sweep;
     if sweep.is_scanning() {
         let mut core = live.core.write();
-        if live.is_pinned() {
+        if live.is_pinned() || core.retains(limit) {
             return Ok(SweepStep::Pinned);
         }
+        core.give_up_compacted();
         sweep.scan(&mut core.state);
         drop(core);
         if !sweep.end_scan() {
@@ -113,10 +123,11 @@ fn sweep_step(live: &Live, upkeep: &mut Upkeep) -> Result<SweepStep, StoreFault>
     }
     let dropped = {
         // Checked with the state locked, as when a pin is set: a later pin waits for what is queued here.
-        let _core = live.core.write();
-        if live.is_pinned() {
+        let mut core = live.core.write();
+        if live.is_pinned() || core.retains(limit) {
             return Ok(SweepStep::Pinned);
         }
+        core.give_up_compacted();
         let (dropped, through) = sweep.slice();
         push(
             live,

@@ -1,0 +1,116 @@
+//! Keeps compacted revisions readable for the archive.
+//!
+//! A compaction only hides revisions from clients. Their records stay until a sweep removes them, so delaying the sweep retains them
+//! without any change to the replicated state.
+//!
+//! A store that is opened cannot tell how far an interrupted sweep had got. A [`Checkpoint`] proves that it had not begun: sweeps only
+//! remove records, so the same number of records means the same records, even if an earlier release has run in between.
+
+use std::{cell::Cell, ops::Range, sync::atomic::Ordering};
+
+use bytes::Bytes;
+use kv_core::{Changes, Position, Revision, internals::Unswept};
+
+use crate::{
+    HistoryError, Store, StoreFault, SweepStep,
+    live::{Live, Visibility},
+    times, upkeep,
+};
+
+/// Keys that are counted per acquisition of the state's lock.
+const COUNTED_KEYS_PER_LOCK: usize = 1024;
+
+/// Lets [`sweep_step`] remove only what compactions up to this revision have left. The default is no limit.
+pub fn limit_sweeps(store: &Store, revision: i64) {
+    store.inner.sweep_limit.store(revision, Ordering::Relaxed);
+}
+
+fn sweep_limit(store: &Store) -> i64 {
+    store.inner.sweep_limit.load(Ordering::Relaxed)
+}
+
+/// The compacted revisions that are complete, if the limit holds back their sweep.
+pub fn revisions(store: &Store) -> Option<Range<i64>> {
+    let live = store.live();
+    let core = live.core.read();
+    core.retains(sweep_limit(store))
+        .then(|| core.complete_from..core.state.compacted())
+}
+
+/// Like [`Store::sweep_step`], but returns [`SweepStep::Pinned`] while revisions are retained.
+pub fn sweep_step(store: &Store) -> Result<SweepStep, StoreFault> {
+    let live = store.live();
+    upkeep::sweep_step_within(&live, &mut live.upkeep.lock(), sweep_limit(store))
+}
+
+/// Like [`Store::changes`], but also reads compacted revisions that no sweep has touched.
+pub fn changes(store: &Store, from: Position, bytes_max: usize) -> Result<Changes, HistoryError> {
+    store.visible_changes(from, bytes_max, Visibility::Unswept)
+}
+
+/// Describes retained revisions, so that they can be recognized after a restart.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Checkpoint {
+    /// The revisions.
+    pub revisions: Range<i64>,
+    /// The number of their records.
+    pub records: u64,
+    /// The first of them that has an author, and its time. Sweeps remove the oldest authors first.
+    pub first_author: Option<(i64, u64)>,
+}
+
+/// Describes the compacted revisions that are complete. Reads the whole key index.
+pub fn checkpoint(store: &Store) -> Result<Checkpoint, StoreFault> {
+    let live = store.live();
+    let _no_sweep = live.upkeep.lock();
+    let revisions = {
+        let core = live.core.read();
+        core.complete_from..core.state.compacted()
+    };
+    describe(&live, revisions)
+}
+
+/// Makes the revisions of a checkpoint readable again, if they are unchanged and no later ones can be missing.
+pub fn resume(store: &Store, checkpoint: &Checkpoint) -> Result<(), StoreFault> {
+    let live = store.live();
+    let _no_sweep = live.upkeep.lock();
+    let Range { start, end } = checkpoint.revisions;
+    let is_adjacent = |complete_from: i64| (start..=end).contains(&complete_from);
+    let complete_from = live.core.read().complete_from;
+    if !is_adjacent(complete_from) || describe(&live, start..end)? != *checkpoint {
+        return Ok(());
+    }
+
+    // Entries may have been applied during the count.
+    let mut core = live.core.write();
+    if is_adjacent(core.complete_from) {
+        core.complete_from = start;
+    }
+    Ok(())
+}
+
+fn describe(live: &Live, revisions: Range<i64>) -> Result<Checkpoint, StoreFault> {
+    let records = Cell::new(0);
+    let count_only = |at: Revision| {
+        records.set(records.get() + u64::from(revisions.contains(&at.main)));
+        false
+    };
+    let mut next = Some(Bytes::new());
+    while let Some(key) = next {
+        let core = live.core.read();
+        next = Unswept::collect(
+            &core.state,
+            &key,
+            COUNTED_KEYS_PER_LOCK,
+            count_only,
+            &mut Vec::new(),
+        );
+    }
+
+    let authors = times::stored_authors(live, revisions.start..=revisions.end, 1)?;
+    Ok(Checkpoint {
+        revisions,
+        records: records.get(),
+        first_author: authors.first().map(|first| (first.revision, first.unix_ms)),
+    })
+}
