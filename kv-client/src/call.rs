@@ -42,11 +42,16 @@ impl Encoded {
             Method::Range => channel.options.range_bytes_max,
             _ => usize::MAX,
         };
+        let is_diagnosis_login = self.method == Method::Authenticate && channel.options.is_for_diagnosis;
         let origin = channel.origin.clone();
         let mut client = Grpc::with_origin(channel, origin).max_decoding_message_size(response_bytes_max);
         let mut request = with_leader(self.message, self.needs_leader);
         if let Some(Ok(trace)) = self.trace.map(|trace| trace.header().parse()) {
             request.metadata_mut().insert("traceparent", trace);
+        }
+        if is_diagnosis_login {
+            let scope = MetadataValue::from_static("diagnosis");
+            request.metadata_mut().insert("quorate-scope", scope);
         }
         kv_proto::codec::call_encoded(&mut client, self.method, request).await
     }

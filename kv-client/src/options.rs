@@ -17,6 +17,8 @@ pub struct Options {
     pub range_bytes_max: usize,
     /// Sent with every request, unless the client logs in.
     pub token: Option<HeaderValue>,
+    /// Whether to log in even without a leader. The token then only shows the state of the cluster.
+    pub is_for_diagnosis: bool,
 }
 
 impl Default for Options {
@@ -28,6 +30,7 @@ impl Default for Options {
             request_bytes_max: usize::MAX,
             range_bytes_max: usize::MAX,
             token: None,
+            is_for_diagnosis: false,
         }
     }
 }

@@ -2,6 +2,8 @@
 
 /** How often a request is repeated after a login. */
 const ATTEMPTS_MAX = 3;
+/** The requests for which a user can log in without a leader. */
+const DIAGNOSIS_PATH = /^\/v1\/cluster(\/(events|evidence|load|revisions))?$/;
 
 let token = null;
 /** Tokens expire after some minutes, so the credentials are kept until the page is closed. */
@@ -21,6 +23,9 @@ export const isLoggedIn = () => token !== null;
 export function logOut() {
   token = credentials = null;
 }
+
+/** Replaces the token of a login without a leader, which hides what only root may see. Resolves to whether it did. */
+export const completeLogin = async () => Boolean(token?.startsWith("diagnosis.")) && logIn(true);
 
 /** Lets the page ask for a login again, after somebody has closed that dialog. */
 export function allowLogin() {
@@ -78,6 +83,12 @@ async function send(method, path, { body, headers, signal } = {}) {
 
 let asking = null;
 
+/** Several requests can fail at once, but only one dialog is shown. */
+function logIn(isForDiagnosis) {
+  asking ??= authenticate(isForDiagnosis).finally(() => (asking = null));
+  return asking;
+}
+
 /** Sends a request, and asks for a login if the cluster needs one. Throws `Refused` for an error response. */
 export async function request(method, path, options) {
   for (let attempt = 0; ; attempt++) {
@@ -88,14 +99,13 @@ export async function request(method, path, options) {
       if (!isAboutLogin(error) || isDeclined || attempt === ATTEMPTS_MAX) throw error;
       // Another request may have logged in meanwhile.
       if (token !== used) continue;
-      // Several requests can fail at once, but only one dialog is shown.
-      asking ??= authenticate().finally(() => (asking = null));
-      if (!(await asking)) throw error;
+      if (!(await logIn(DIAGNOSIS_PATH.test(path)))) throw error;
     }
   }
 }
 
-async function authenticate() {
+async function authenticate(isForDiagnosis) {
+  const headers = isForDiagnosis ? { "grpc-metadata-quorate-scope": "diagnosis" } : {};
   let message = "This cluster requires a login.";
   for (let isNew = false; ; isNew = true) {
     if (isNew || !credentials) credentials = await ask(message);
@@ -104,11 +114,11 @@ async function authenticate() {
       return false;
     }
     try {
-      const response = await send("POST", "/v3/auth/authenticate", { body: JSON.stringify(credentials) });
+      const response = await send("POST", "/v3/auth/authenticate", { body: JSON.stringify(credentials), headers });
       ({ token } = await response.json());
       return true;
     } catch (error) {
-      // Without a quorum, nobody can log in. That does not mean that the password is wrong.
+      // A full login needs a quorum. That does not mean that the password is wrong.
       if (!(error instanceof Refused) || ![400, 401].includes(error.status)) throw error;
       ({ message } = error);
     }

@@ -1,6 +1,6 @@
 // The frame of the console: pages, the stream of reports, login, and the lock in front of changes.
 
-import { allowLogin, events, isAboutLogin, isLoggedIn, isUnknown, logOut, onLogin, reason, request } from "./api.js";
+import { allowLogin, completeLogin, events, isAboutLogin, isLoggedIn, isUnknown, logOut, onLogin, reason, request } from "./api.js";
 import { RECENT_MS } from "./charts.js";
 import { setClusterTime } from "./clock.js";
 import { h, keep, put, say, sentence, timeOfDay } from "./dom.js";
@@ -91,8 +91,10 @@ async function follow() {
       for await (const report of events("/v1/cluster/events", ending.signal, { heard })) {
         // The node may be cut off, and a balancer connect the page to one that still reaches the others.
         if (report.leader === null && (await isLedElsewhere())) break;
+        const hasRecovered = report.leader !== null && !app.report?.leader;
         take(report);
         attempts = 0;
+        if (hasRecovered && (await completeLogin())) break;
       }
       app.problem = "The node has closed the connection.";
     } catch (error) {

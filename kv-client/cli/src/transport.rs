@@ -101,6 +101,7 @@ impl TransportArgs {
             request_bytes_max: limit(self.max_request_bytes),
             range_bytes_max: limit(self.max_recv_bytes),
             token: self.auth_jwt_token.clone().filter(|_| self.has_token()),
+            is_for_diagnosis: false,
         }
     }
 

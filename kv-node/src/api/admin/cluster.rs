@@ -81,7 +81,7 @@ pub(in crate::api) fn router(api: Api, overview: Overview) -> Router {
 
 /// Callers that may list the members may also see the cluster.
 async fn allowed(session: Session) -> Result<Session, Response> {
-    match session.allow(Asked::User).await {
+    match session.allow_diagnosis("request").await {
         Ok(()) => Ok(session),
         Err(refused) => Err(Problem::from(refused).into_response()),
     }
@@ -89,6 +89,10 @@ async fn allowed(session: Session) -> Result<Session, Response> {
 
 /// The part of a report that the caller may see: names of keys are for administrators.
 async fn shown(session: &Session) -> fn(ReportJson) -> Bytes {
+    if session.diagnosis_token().is_some() {
+        return |report| report.public;
+    }
+
     // A member that has just joined gets reports of the others before it knows that authentication is enabled.
     if session.node().is_current() && session.check(Asked::Admin).await.is_ok() {
         |report| report.whole
@@ -250,7 +254,7 @@ async fn events(State(cluster): State<Cluster>, request: Request<Body>) -> Respo
             let report = reports.borrow_and_update().clone();
             if let Some(report) = report {
                 // The user may have lost a role since the last event.
-                session.check(Asked::User).await.ok()?;
+                session.check_diagnosis().await.ok()?;
                 let text = String::from_utf8_lossy(&shown(&session).await(report)).into_owned();
                 let event = Event::default().retry(RETRY).data(text);
                 return Some((Ok::<_, Infallible>(event), (session, reports)));
@@ -270,10 +274,10 @@ async fn revisions(State(cluster): State<Cluster>, request: Request<Body>) -> Re
 }
 
 async fn trace(State(cluster): State<Cluster>, request: Request<Body>) -> Response {
-    let session = match allowed(cluster.api.session_of(request.headers(), request.extensions())).await {
-        Ok(session) => session,
-        Err(refused) => return refused,
-    };
+    let session = cluster.api.session_of(request.headers(), request.extensions());
+    if let Err(refused) = session.allow(Asked::User).await {
+        return Problem::from(refused).into_response();
+    }
     let key = format!("{TRACE_PREFIX}{:016x}", rand::random::<u64>());
     // Write in a separate task, so that the key is deleted even if the client disconnects.
     let writing = {

@@ -24,7 +24,11 @@ use super::{
     admin::probes,
     gateway,
     large_responses::admission::time_left,
-    request::{client::Client, leader_wait::LeaderWait, session::needs_leader},
+    request::{
+        client::Client,
+        leader_wait::LeaderWait,
+        session::{is_for_diagnosis, needs_leader},
+    },
     web::event_source,
 };
 use crate::node::Node;
@@ -55,11 +59,20 @@ enum Need {
     Node,
     /// The list of members. Without a leader, the stored one is better than none: it is needed to repair the cluster.
     Members,
+    /// The stored users, for a login that only shows the state of the cluster.
+    Users,
     /// The current state of the cluster.
     Data,
 }
 
 impl Need {
+    fn of_request(path: &str, headers: &HeaderMap) -> Need {
+        if is_for_diagnosis(headers) && method_of(path) == Some(Method::Authenticate) {
+            return Need::Users;
+        }
+        Need::of(path)
+    }
+
     fn of(path: &str) -> Need {
         match method_of(path) {
             Some(
@@ -91,7 +104,7 @@ impl Need {
 
     fn is_met_by(self, node: &Node) -> bool {
         match self {
-            Need::Node => true,
+            Need::Node | Need::Users => true,
             Need::Members => node.leader_fault().is_some() && node.is_listed(),
             Need::Data => false,
         }
@@ -110,7 +123,7 @@ fn method_of(path: &str) -> Option<Method> {
 
 /// How long a call waits before it is sent back unprocessed. `None` if it gets a response or an error instead.
 fn hold_timeout(path: &str, headers: &HeaderMap, node: Option<&Node>) -> Option<Duration> {
-    let need = Need::of(path);
+    let need = Need::of_request(path, headers);
     if need == Need::Node || node.is_some_and(|node| need.is_met_by(node)) {
         return None;
     }
@@ -191,7 +204,7 @@ impl Admission {
             return probes::not_found(request).await;
         }
         let client = Client::of(request.headers());
-        let need = Need::of(request.uri().path());
+        let need = Need::of_request(request.uri().path(), request.headers());
         let has_choice = need != Need::Node && matches!(client, Client::EtcdGo | Client::Quorate);
         let start_wait = match client {
             Client::Http => Duration::ZERO,

@@ -1,5 +1,7 @@
 //! etcd's Auth service: users, roles, and tokens for passwords.
 
+use std::time::Duration;
+
 use kv_core::{
     AuthCommand, AuthError, Command, PasswordHash, Permission, PermissionKind, PermissionRange,
     Request as Asked, Secret,
@@ -8,15 +10,23 @@ use kv_proto::{
     Method, authpb,
     etcdserverpb::{self as pb, auth_server::Auth},
 };
+use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use crate::{
     api::{
         errors::{ApiError, Executed},
-        request::{accounting::Account, calls::Api, session::Session},
+        request::{
+            accounting::Account,
+            calls::Api,
+            session::{Session, is_for_diagnosis},
+        },
     },
-    security::auth::{Source, given_hash},
+    security::auth::{Scope, Source, given_hash},
 };
+
+/// How long a login for diagnosis waits for a leader that may have failed.
+const DIAGNOSIS_WAIT: Duration = Duration::from_millis(500);
 
 /// The service.
 pub(super) struct AuthService(pub(super) Api);
@@ -60,29 +70,45 @@ impl AuthService {
         Ok(hashed.await?)
     }
 
+    /// What a login can grant. Only a node that is up to date knows whether a password is still valid.
+    async fn scope(&self, session: &Session, is_for_diagnosis: bool) -> Result<Scope, ApiError> {
+        if is_for_diagnosis {
+            let is_current = self.0.node().leader_fault().is_none()
+                && matches!(timeout(DIAGNOSIS_WAIT, self.0.barrier()).await, Ok(Ok(())));
+            return Ok(if is_current { Scope::Full } else { Scope::Diagnosis });
+        }
+
+        match session.with_leader(|| self.0.barrier()).await {
+            Ok(()) => Ok(Scope::Full),
+            Err(ApiError::Read(cause)) => Err(ApiError::Login(cause)),
+            Err(error) => Err(error),
+        }
+    }
+
     async fn authenticate(
         &self,
         session: &Session,
-        request: pb::AuthenticateRequest,
+        request: Request<pb::AuthenticateRequest>,
     ) -> Result<pb::AuthenticateResponse, ApiError> {
         let from = session.source();
-        let is_current = session.with_leader(|| self.0.barrier()).await;
-        is_current.map_err(|error| match error {
-            ApiError::Read(cause) => ApiError::Login(cause),
-            error => error,
-        })?;
-        let pb::AuthenticateRequest { name, password } = request;
+        let scope = self
+            .scope(session, is_for_diagnosis(request.metadata().as_ref()))
+            .await?;
+
+        let pb::AuthenticateRequest { name, password } = request.into_inner();
         let store = self.0.node().store();
         let authenticator = self.0.node().authenticator();
         let outdated = authenticator.outdated_hash(store, &name, &password);
-        let login = authenticator.login(store, from, name.clone(), password.clone());
+        let login = authenticator.login(store, from, name.clone(), password.clone(), scope);
         let token = login.await.map_err(ApiError::from).inspect_err(|refused| {
             // Log the name only if the user exists, because people sometimes type their password as the name.
             let user = Some(name.as_str()).filter(|name| store.auth(|auth| auth.user(name).is_some()));
             let node = self.0.node();
             Account { node, user, from }.log("login", Some(refused), |_| {});
         })?;
-        if let Some(old) = outdated {
+        if let Some(old) = outdated
+            && scope == Scope::Full
+        {
             kv_process::spawn(rehash(self.0.clone(), from, name, password, old));
         }
         Ok(pb::AuthenticateResponse {
@@ -378,7 +404,7 @@ macro_rules! methods {
             ) -> Result<Response<pb::AuthenticateResponse>, Status> {
                 let call = self.0.metrics().call(Method::Authenticate);
                 let session = self.0.session(&request);
-                call.end(self.authenticate(&session, request.into_inner()).await)
+                call.end(self.authenticate(&session, request).await)
             }
 
             $(async fn $name(

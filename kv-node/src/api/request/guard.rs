@@ -28,7 +28,8 @@ pub(in crate::api) async fn guard(State(api): State<Api>, request: Request, next
         return next.run(request).await;
     };
     let session = api.session_of(request.headers(), request.extensions());
-    let action = Method::of_path(request.uri().path()).map_or("request", Method::name);
+    let method = Method::of_path(request.uri().path());
+    let action = method.map_or("request", Method::name);
     let (allowed, request) = if matches!(asked, Asked::Admin) {
         // Read the whole message before authorizing. Otherwise a client could begin a call, and complete it
         // after it has lost the role or, on a member that is still joining, after the member has learned that
@@ -56,6 +57,8 @@ pub(in crate::api) async fn guard(State(api): State<Api>, request: Request, next
             })
         };
         (allowed, Request::from_parts(head, Body::from(message)))
+    } else if matches!(method, Some(Method::MemberList | Method::Status)) {
+        (session.allow_diagnosis(action).await, request)
     } else {
         (session.allow_as(action, asked).await, request)
     };

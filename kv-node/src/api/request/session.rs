@@ -36,7 +36,7 @@ use crate::{
     },
     consensus::read_index::ReadBarrierError,
     format::types::{AppliedClusterConfig, ProposeError},
-    security::auth::Source,
+    security::auth::{Source, is_diagnosis_token},
     telemetry::instruments::Meter,
 };
 
@@ -48,6 +48,14 @@ const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 /// Whether the client prefers an error to waiting for a leader.
 pub(in crate::api) fn needs_leader(headers: &HeaderMap) -> bool {
     headers.get(HAS_LEADER).is_some_and(|value| value == "true")
+}
+
+/// Whether a login accepts a token that only shows the state of the cluster, if there is no leader.
+pub(in crate::api) fn is_for_diagnosis(headers: &HeaderMap) -> bool {
+    // The second name is that of the JSON gateway.
+    ["quorate-scope", "grpc-metadata-quorate-scope"]
+        .into_iter()
+        .any(|name| headers.get(name).is_some_and(|value| value == "diagnosis"))
 }
 
 /// Access to the node for a single request, with the permissions of its caller.
@@ -77,6 +85,13 @@ enum Credentials {
 struct PresentedToken {
     value: HeaderValue,
     caller: OnceLock<Caller>,
+}
+
+impl PresentedToken {
+    fn bytes(&self) -> &[u8] {
+        let value = self.value.as_bytes();
+        value.strip_prefix(b"Bearer ").unwrap_or(value)
+    }
 }
 
 /// Measures a request while the cluster overview has a subscriber.
@@ -160,11 +175,7 @@ impl Session {
         if let Some(caller) = token.caller.get() {
             return Ok(caller.clone());
         }
-        let value = token.value.as_bytes();
-        let lookup = || {
-            self.node()
-                .caller(value.strip_prefix(b"Bearer ").unwrap_or(value))
-        };
+        let lookup = || self.node().caller(token.bytes());
         let mut found = lookup();
         if found.is_err() && self.barrier().await.is_ok() {
             found = lookup();
@@ -173,6 +184,29 @@ impl Session {
             return Ok(Caller::Anonymous);
         };
         Ok(token.caller.get_or_init(|| caller).clone())
+    }
+
+    /// The token of the request, if it only shows the state of the cluster. [`Session::caller`] rejects it.
+    pub(in crate::api) fn diagnosis_token(&self) -> Option<&[u8]> {
+        match &self.credentials {
+            Credentials::Token(token) => Some(token.bytes()).filter(|token| is_diagnosis_token(token)),
+            Credentials::Nothing | Credentials::Certificate(_) => None,
+        }
+    }
+
+    /// Returns an error unless the caller may see the state of the cluster. Every user may, also after a login without a leader.
+    pub(in crate::api) async fn check_diagnosis(&self) -> Result<(), ApiError> {
+        let node = self.node();
+        match self.diagnosis_token() {
+            Some(token) => Ok(node.authenticator().verify_for_diagnosis(node.store(), token)?),
+            None => self.check(Request::User).await,
+        }
+    }
+
+    /// Like [`Session::check_diagnosis`], and logs a refusal of this action.
+    pub(in crate::api) async fn allow_diagnosis(&self, action: &str) -> Result<(), ApiError> {
+        let allowed = self.check_diagnosis().await;
+        allowed.inspect_err(|refused| self.account().log(action, Some(refused), |_| {}))
     }
 
     /// Whether to refuse the request at once, because its client requires a leader and this node has long had none. If the request

@@ -7,6 +7,7 @@
 //!   password is changed, the user is deleted, or authentication is disabled.
 //! - Plain passwords are never written to the log or to disk.
 
+mod diagnosis;
 mod jwt;
 mod options;
 mod password_queue;
@@ -19,6 +20,7 @@ use std::{sync::Arc, time::Duration};
 use kv_core::{AuthError, Caller, PasswordHash, Secret};
 use kv_store::Store;
 
+pub(crate) use diagnosis::is_diagnosis_token;
 pub(crate) use jwt::{Jwt, JwtError};
 pub(crate) use options::TokenOptionsError;
 pub use options::{AuthOptions, TokenKind};
@@ -35,6 +37,15 @@ pub(crate) struct Bearer {
     pub name: String,
     /// The auth revision at which the user authenticated.
     pub revision: u64,
+}
+
+/// What a token can be used for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// Everything that its user may do.
+    Full,
+    /// Only reading the state of the cluster, see [`diagnosis`].
+    Diagnosis,
 }
 
 /// This node has no key to sign tokens with.
@@ -107,6 +118,7 @@ pub enum LoginError {
 #[derive(Clone)]
 pub(crate) struct Authenticator {
     tokens: Tokens,
+    diagnosis_ttl: Duration,
     passwords: Passwords,
     /// Held while the hash of a user from etcd is replaced.
     pub(crate) rehashing: Arc<tokio::sync::Mutex<()>>,
@@ -122,6 +134,7 @@ impl Authenticator {
     pub(crate) fn new(options: &AuthOptions, now: UnixClock) -> Result<Authenticator, JwtError> {
         Ok(Authenticator {
             tokens: options.open()?,
+            diagnosis_ttl: options.simple_ttl,
             passwords: Passwords::new(options.bcrypt_cost),
             rehashing: Arc::default(),
             certificates: options.client_certificates,
@@ -154,6 +167,19 @@ impl Authenticator {
         store.auth(|auth| auth.caller(&name, revision)).map(Some)
     }
 
+    /// Checks a token with [`Scope::Diagnosis`], according to the locally applied state.
+    ///
+    /// # Errors
+    /// [`AuthError::InvalidToken`].
+    pub(crate) fn verify_for_diagnosis(&self, store: &Store, token: &[u8]) -> Result<(), AuthError> {
+        let Some(secret) = store.auth(|auth| auth.secret().copied()) else {
+            return Ok(());
+        };
+        let bearer = diagnosis::verify(token, &secret, (self.now)());
+        let Bearer { name, revision } = bearer.ok_or(AuthError::InvalidToken)?;
+        store.auth(|auth| auth.caller(&name, revision)).map(drop)
+    }
+
     /// Checks a password and issues a token, according to the locally applied state. Logs failures.
     ///
     /// # Errors
@@ -164,6 +190,7 @@ impl Authenticator {
         from: Source,
         name: String,
         password: String,
+        scope: Scope,
     ) -> Result<String, LoginError> {
         let (secret, revision, hashed) = store.auth(|auth| {
             let hashed = auth.user(&name).and_then(|user| user.password.clone());
@@ -178,9 +205,15 @@ impl Authenticator {
             return Err(AuthError::Failed.into());
         }
         // This revision was read before the check: if the password has been changed since, the token is invalid.
-        Ok(self
-            .tokens
-            .issue(&Bearer { name, revision }, &secret, (self.now)())?)
+        let bearer = Bearer { name, revision };
+        let now = (self.now)();
+
+        // A node that cannot sign full tokens accepts no passwords, whatever the scope.
+        let full = self.tokens.issue(&bearer, &secret, now)?;
+        Ok(match scope {
+            Scope::Full => full,
+            Scope::Diagnosis => diagnosis::issue(&bearer, &secret, now + self.diagnosis_ttl),
+        })
     }
 
     /// The user's hash, if it should be replaced once the user has logged in with this password. It may come from etcd.

@@ -26,7 +26,7 @@ const RECORDED_PART: u32 = 16;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Token {
     mac: [u8; MAC_BYTES],
-    until: Duration,
+    pub(super) until: Duration,
     pub(super) bearer: Bearer,
 }
 

@@ -1,0 +1,56 @@
+//! Tokens that show the state of the cluster, and grant nothing else.
+//!
+//! A member without a leader can check a password only against its own copy of the users, in which a changed password may
+//! still be valid. That must not give access to keys, but operators need `status` most when there is no leader.
+//!
+//! These tokens have the layout of simple tokens, but another key, so no release accepts them for other requests. Using one
+//! does not extend its lifetime.
+
+use std::time::Duration;
+
+use kv_core::Secret;
+
+use super::{Bearer, simple};
+
+/// The console recognizes these tokens by it.
+const PREFIX: &str = "diagnosis.";
+
+/// Whether a token has this form. It may still be invalid.
+pub(crate) fn is_diagnosis_token(token: &[u8]) -> bool {
+    token.starts_with(PREFIX.as_bytes())
+}
+
+pub(super) fn issue(bearer: &Bearer, secret: &Secret, until: Duration) -> String {
+    format!("{PREFIX}{}", simple::issue(bearer, &key(secret), until))
+}
+
+pub(super) fn verify(token: &[u8], secret: &Secret, now: Duration) -> Option<Bearer> {
+    let token = simple::read(token.strip_prefix(PREFIX.as_bytes())?, &key(secret))?;
+    (now < token.until).then_some(token.bearer)
+}
+
+fn key(secret: &Secret) -> Secret {
+    Secret(blake3::derive_key("quorate diagnosis token 1", &secret.0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_expires_and_is_no_ordinary_token() {
+        let secret = Secret([7; 32]);
+        let until = Duration::from_secs(100);
+        let bearer = Bearer {
+            name: "ann".to_owned(),
+            revision: 3,
+        };
+        let token = issue(&bearer, &secret, until).into_bytes();
+
+        assert_eq!(verify(&token, &secret, until / 2), Some(bearer));
+        assert_eq!(verify(&token, &secret, until), None);
+        assert_eq!(verify(&token, &Secret([8; 32]), until / 2), None);
+        assert_eq!(simple::read(&token, &secret), None);
+        assert_eq!(simple::read(&token[PREFIX.len()..], &secret), None);
+    }
+}
