@@ -99,7 +99,7 @@ impl Session {
                 ..self.config.clone()
             };
             let seen = async {
-                let client = self.global.connect(config)?;
+                let client = self.global.connect_for_diagnosis(config)?;
                 let cluster = document(&client, "v1/cluster").await?;
                 // An earlier release has none.
                 let evidence = document(&client, "v1/cluster/evidence").await.unwrap_or_default();

@@ -46,6 +46,11 @@ impl Session {
         })
     }
 
+    /// A client that only reads the state of the cluster. It can log in without a leader.
+    pub(super) fn diagnosis_client(&self) -> Result<Client, Error> {
+        self.global.connect_for_diagnosis(self.config.clone())
+    }
+
     /// Prints a response in the selected format, by default as lines.
     pub(super) fn show(&self, forms: Forms<'_>) -> Outcome {
         self.show_or(WriteOut::Simple, forms)

@@ -1,10 +1,7 @@
 //! `status`, and `endpoint status|health|hashkv`: the state of each endpoint.
 
-use std::time::Duration;
-
 use futures::future::join_all;
 use kv_process::plain::{Plain, plain};
-use kv_proto::diagnosis::Finding;
 use kv_proto::etcdserverpb::{AlarmRequest, RangeRequest};
 use tokio::time::Instant;
 use tonic::Code;
@@ -31,9 +28,6 @@ pub struct EndpointArgs {
 
 pub(super) const HEALTH_HELP: &str = "Exit code 1, 5 or 6 if an endpoint is unhealthy.";
 
-/// `status` waits no longer for an endpoint that it does not need.
-const USABLE_WITHIN: Duration = Duration::from_secs(2);
-
 /// The response of one endpoint.
 struct Answer<T> {
     endpoint: String,
@@ -50,7 +44,7 @@ impl<T> Answer<T> {
 
 impl Session {
     pub(super) async fn status(&self, args: EndpointArgs, default: WriteOut) -> Outcome {
-        let client = &self.client;
+        let client = &self.diagnosis_client()?;
         let answers = ask(&self.endpoints(args).await?, |endpoint| async move {
             kv_client::internals::status_with_downgrade(client, &endpoint).await
         })
@@ -183,7 +177,7 @@ impl Session {
         if !args.cluster {
             return Ok(self.endpoints.clone());
         }
-        let members = self.client.member_list(false).await?.members;
+        let members = self.diagnosis_client()?.member_list(false).await?.members;
         Ok(members
             .into_iter()
             .filter_map(|member| member.client_ur_ls.into_iter().next())
@@ -235,37 +229,6 @@ async fn healthy(global: &Global, endpoint: String) -> Result<String, Error> {
     Ok(format!("{:.3}ms", took.as_secs_f64() * 1e3))
 }
 
-impl Session {
-    /// The endpoints that this client cannot use, which no member can know. With a single one, the command fails anyway.
-    pub(super) async fn unusable_endpoints(&self) -> Vec<(String, Finding)> {
-        let config = Config {
-            credentials: None,
-            request_timeout: self.config.request_timeout.min(USABLE_WITHIN),
-            ..self.config.clone()
-        };
-        let (Ok(client), [_, _, ..]) = (self.global.connect(config), &self.endpoints[..]) else {
-            return Vec::new();
-        };
-        let client = &client;
-        let answers = ask(&self.endpoints, |endpoint| async move {
-            client.status(&endpoint).await
-        })
-        .await;
-        answers.into_iter().filter_map(unusable).collect()
-    }
-}
-
-fn unusable<T>(Answer { endpoint, result }: Answer<T>) -> Option<(String, Finding)> {
-    let error = result.err()?;
-    let why = reason(&endpoint, &error);
-    let mut finding = Finding::default();
-    finding.problem.fix = format!("Hint: {}.", connection_hint(&why)?);
-    finding.problem.severity = "warning".to_owned();
-    finding.problem.text = format!("This client cannot use {endpoint}: {why}");
-    finding.code = "endpoint-fails".to_owned();
-    Some((endpoint, finding))
-}
-
 /// Asks all endpoints concurrently.
 async fn ask<T, F>(endpoints: &[String], call: impl Fn(String) -> F) -> Vec<Answer<T>>
 where
@@ -297,7 +260,7 @@ fn verdict<T>(answers: &[Answer<T>], hint: &'static str) -> Outcome {
 }
 
 /// Why an endpoint did not respond, without the endpoint's name, which is printed next to it.
-fn reason(endpoint: &str, error: &Error) -> String {
+pub(super) fn reason(endpoint: &str, error: &Error) -> String {
     let name = endpoint.split_once("://").map_or(endpoint, |(_, name)| name);
     let text = error.to_string();
     text.strip_prefix(&format!("{}: ", name.trim_end_matches('/')))

@@ -52,6 +52,13 @@ impl Global {
         client_with(config, self.transport.options())
     }
 
+    /// Like [`Global::connect`], for a client that only reads the state of the cluster. It can log in without a leader.
+    pub(crate) fn connect_for_diagnosis(&self, config: Config) -> Result<Client, Error> {
+        let mut options = self.transport.options();
+        options.is_for_diagnosis = true;
+        client_with(config, options)
+    }
+
     pub(crate) fn notation(&self) -> Notation {
         if self.hex { Notation::Hex } else { Notation::Usual }
     }

@@ -170,13 +170,17 @@ impl Session {
         match &action.command {
             MemberCommand::List => {
                 let is_linearizable = action.consistency == Consistency::Linearizable;
-                let answer = self.client.member_list(is_linearizable).await.map_err(|error| {
-                    let mut failure = Failure::from(error);
-                    if is_linearizable && failure.is_of_quorum() {
-                        failure.hint += "; --consistency s needs no quorum";
-                    }
-                    failure
-                })?;
+                let answer = self
+                    .diagnosis_client()?
+                    .member_list(is_linearizable)
+                    .await
+                    .map_err(|error| {
+                        let mut failure = Failure::from(error);
+                        if is_linearizable && failure.is_of_quorum() {
+                            failure.hint += "; --consistency s needs no quorum";
+                        }
+                        failure
+                    })?;
                 self.members(&answer)
             }
             MemberCommand::Add {

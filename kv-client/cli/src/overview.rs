@@ -1,14 +1,18 @@
 //! `status`: the whole cluster in one table, and what to do about its problems.
 
+mod identity;
+mod survey;
+
 use kv_client::Error;
 use kv_client::internals::{ClusterReport, cluster_report};
-use kv_process::plain;
+use kv_process::{errln, plain};
 use kv_proto::cluster::{Cluster, Member, Node, Problem, duration, health};
 use kv_proto::copies::{Archive, Copies, Standby};
 use kv_proto::diagnosis::Finding;
 use serde_json::json;
 use tonic::Code;
 
+use self::survey::Survey;
 use super::{
     commands::{Outcome, Session},
     endpoints::EndpointArgs,
@@ -42,37 +46,69 @@ impl Session {
                 self.status(args, WriteOut::Table).await
             };
         }
-        let shown = match self.show_cluster().await {
-            Ok(Some(worst)) if is_check => Ok(worst),
-            Ok(Some(_)) => Ok(Exit::Ok),
-            // Unlike its status, an endpoint's health includes the alarms.
-            Ok(None) if is_check => self.health(args).await,
-            Ok(None) => self.status(args, WriteOut::Table).await,
-            Err(failure) => Err(failure),
-        };
+        let shown = Box::pin(self.diagnose(args, is_check)).await;
         shown.map_err(|failure| Failure {
             exit: if is_check { CRITICAL } else { failure.exit },
             ..failure
         })
     }
 
-    /// Prints the report, and returns the exit code for `--check`. `None` if the server has no such report.
-    async fn show_cluster(&self) -> Result<Option<Exit>, Failure> {
-        let form = self.write_out.unwrap_or(WriteOut::Table);
-        let (report, unusable) = tokio::join!(cluster_report(&self.client), self.unusable_endpoints());
-        let ClusterReport {
-            cluster,
-            copies,
-            mut findings,
-        } = match report {
-            Ok(report) => report,
+    async fn diagnose(&self, args: EndpointArgs, is_check: bool) -> Outcome {
+        let client = self.diagnosis_client()?;
+        let (report, survey) = tokio::join!(cluster_report(&client), Survey::start(self));
+        let worst = match report {
+            Ok(report) => self.show_cluster(report, survey).await?,
             Err(Error::Rejected {
                 code: Code::Unimplemented,
                 ..
-            }) => return Ok(None),
+            }) => self.show_endpoints(args, is_check, survey).await?,
             Err(error) => return Err(self.without_report(error)),
         };
-        let unusable = unexplained(&cluster, unusable);
+        Ok(if is_check { worst } else { Exit::Ok })
+    }
+
+    /// For servers without a report, such as etcd. Returns the exit code for `--check`.
+    async fn show_endpoints(&self, args: EndpointArgs, is_check: bool, survey: Survey<'_>) -> Outcome {
+        // Unlike its status, an endpoint's health includes the alarms.
+        let shown = if is_check {
+            self.health(args).await
+        } else {
+            self.status(args, WriteOut::Table).await
+        };
+
+        let Some(finding) = survey.finish(false).await.several_clusters else {
+            return shown;
+        };
+        errln!("{}", paragraph(&finding).trim());
+        shown.and(Ok(CRITICAL))
+    }
+
+    /// Prints the report, and returns the exit code for `--check`.
+    async fn show_cluster(&self, report: ClusterReport, survey: Survey<'_>) -> Outcome {
+        let form = self.write_out.unwrap_or(WriteOut::Table);
+        let ClusterReport {
+            mut cluster,
+            copies,
+            mut findings,
+        } = report;
+        let is_forked = findings.iter().any(|finding| finding.code == "history-forked");
+        let faults = survey
+            .finish(severity(&cluster, findings.iter()) == Exit::Ok)
+            .await;
+
+        // The finding about a fork names both sides already, and has the exact steps.
+        if let Some(finding) = faults.several_clusters.filter(|_| !is_forked) {
+            if form == WriteOut::Simple {
+                errln!("{}", paragraph(&finding).trim());
+            }
+            cluster.summary = format!(
+                "{}. Showing only cluster {}",
+                finding.problem.text, cluster.cluster_id
+            );
+            findings.insert(0, finding);
+        }
+
+        let unusable = unexplained(&cluster, faults.unusable);
         let worst = severity(&cluster, findings.iter().chain(&unusable));
         match form {
             WriteOut::Json => print(plain::json(&as_json(&cluster, &copies, &findings)))?,
@@ -82,10 +118,11 @@ impl Session {
                 print(whole(&plain_report(&cluster), &findings) + &of_copies(&copies))?
             }
         }
+
         if cluster.leader.is_some() {
-            return Ok(Some(worst));
+            return Ok(worst);
         }
-        let hint = if findings.iter().any(|finding| finding.code == "history-forked") {
+        let hint = if is_forked {
             "resolve the forked history first"
         } else {
             "a majority of the voters must run and reach each other"

@@ -151,9 +151,9 @@ impl Global {
 
 /// Prints a failure, and returns its exit code.
 fn explain(global: &Global, mut failure: Failure) -> Exit {
-    // The commands that the hints name log in as well.
+    // Some hints suggest a serializable read, which logs in as well.
     if failure.exit == Exit::NoQuorum && failure.is_of_quorum() && global.user.is_some() {
-        failure.hint += "; --user needs a majority to log in, but a user certificate (--cert) does not";
+        failure.hint += "; without a majority, --user can see the status, but only a user certificate (--cert) can read keys";
     }
     errln!("error: {}", failure.what);
     errln!("hint: {}", failure.hint);

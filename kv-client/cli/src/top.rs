@@ -8,7 +8,7 @@ use std::io::IsTerminal;
 use std::time::{Duration, SystemTime};
 
 use futures::{StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
-use kv_client::Error;
+use kv_client::{Client, Error};
 use kv_process::{errln, plain::plain};
 use kv_proto::cluster::Cluster;
 use kv_proto::etcdserverpb::{AlarmRequest, MemberAddRequest, alarm_request::AlarmAction};
@@ -67,16 +67,21 @@ impl Session {
     }
 
     async fn top_once(&self) -> Outcome {
-        let mut cluster = self.client.cluster().await?;
+        let client = self.diagnosis_client()?;
+        let mut cluster = client.cluster().await?;
         // Only administrators may read the usage statistics.
-        let usage = self.client.usage().await.ok();
+        let usage = if cluster.hides_busiest {
+            None
+        } else {
+            client.usage().await.ok()
+        };
         // A node knows the load from its second report on. Behind a balancer, the next request may reach another one.
         for _ in 0..LOAD_TRIES {
             if cluster.members.iter().any(|member| member.load.is_some()) {
                 break;
             }
             tokio::time::sleep(INTERVAL).await;
-            cluster = self.client.cluster().await?;
+            cluster = client.cluster().await?;
         }
         let mut screen = Screen {
             cluster: plain_report(&cluster),
@@ -98,7 +103,7 @@ impl Session {
     async fn follow(&self, terminal: &mut ratatui::DefaultTerminal) -> Outcome {
         let mut screen = Screen::default();
         let mut keys = keys();
-        let mut reports = self.reports();
+        let mut reports = reports(self.diagnosis_client()?);
         let mut usages = self.usages();
         // A backup can take minutes. Meanwhile, the screen is updated, and keys work.
         let mut actions: FuturesUnordered<LocalBoxFuture<'_, Result<String, Failure>>> =
@@ -127,18 +132,6 @@ impl Session {
                 Some(done) = actions.next() => screen.message = done.unwrap_or_else(|failure| failure.what),
             }
         }
-    }
-
-    /// A report every second. They are requested by a task of their own, so that keys work while the cluster does not respond.
-    fn reports(&self) -> mpsc::Receiver<Result<Cluster, Error>> {
-        let (sender, reports) = mpsc::channel(1);
-        let client = self.client.clone();
-        tokio::spawn(async move {
-            while sender.send(client.cluster().await).await.is_ok() {
-                tokio::time::sleep(INTERVAL).await;
-            }
-        });
-        reports
     }
 
     /// Polls the usage statistics. Stops if the user lacks the permission, because repeated denials would fill the audit log.
@@ -203,6 +196,29 @@ impl Session {
         }
         Ok("Done.".to_owned())
     }
+}
+
+/// A report every second. They are requested by a task of their own, so that keys work while the cluster does not respond.
+fn reports(client: Client) -> mpsc::Receiver<Result<Cluster, Error>> {
+    let (sender, reports) = mpsc::channel(1);
+    tokio::spawn(async move {
+        let mut had_leader = true;
+        loop {
+            let report = client.cluster().await;
+            let has_leader = report.as_ref().is_ok_and(|cluster| cluster.leader.is_some());
+            if has_leader && !had_leader {
+                // A login without a leader hides what only root may see.
+                client.give_up_token();
+            }
+            had_leader = has_leader;
+
+            if sender.send(report).await.is_err() {
+                return;
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    });
+    reports
 }
 
 /// The pressed keys, read by a thread of their own, because reading them blocks.

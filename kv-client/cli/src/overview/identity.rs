@@ -1,0 +1,158 @@
+//! Decides which endpoints belong to the same cluster. No I/O.
+//!
+//! The cluster ID is not enough: a cluster that starts again on empty or restored disks has the same one. Leaders, members and
+//! lineages change while one cluster runs, so differences in them prove nothing. Two observations do:
+//!
+//! - Each leader draws an ID for its term, and one cluster has only one leader in a term.
+//! - Once a leader is elected, no member of its cluster serves a linearizable read in an earlier term.
+
+use std::collections::BTreeMap;
+
+use kv_process::words::list;
+use kv_proto::diagnosis::Finding;
+
+const FIX: &str = "Give clients and balancers the endpoints of only one cluster. If there should be only one, stop the other's nodes, \
+                   and keep their data: see \"Two clusters\" in the manual.";
+
+/// What an endpoint has said about its cluster.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Identity {
+    pub(super) endpoint: String,
+    pub(super) cluster_id: u64,
+    pub(super) revision: i64,
+    pub(super) has_leader: bool,
+    pub(super) is_standby: bool,
+    /// The ID of each term in its log. Empty for etcd, and for releases before 0.1.4.
+    pub(super) term_ids: BTreeMap<u64, u64>,
+    /// The term in which it has served a linearizable read, after all endpoints had reported their `term_ids`.
+    pub(super) serving_term: Option<u64>,
+}
+
+impl Identity {
+    pub(super) fn last_term(&self) -> Option<u64> {
+        self.term_ids.keys().next_back().copied()
+    }
+
+    fn conflicts_with(&self, other: &Identity) -> bool {
+        let has_two_leaders =
+            |(term, id): (&u64, &u64)| other.term_ids.get(term).is_some_and(|theirs| theirs != id);
+        self.cluster_id != other.cluster_id
+            || self.term_ids.iter().any(has_two_leaders)
+            || self.ignores_leader_of(other)
+            || other.ignores_leader_of(self)
+    }
+
+    fn ignores_leader_of(&self, other: &Identity) -> bool {
+        self.serving_term.is_some() && self.serving_term < other.last_term()
+    }
+}
+
+/// The finding for endpoints that belong to more than one cluster.
+pub(super) fn several_clusters<'a>(identities: impl IntoIterator<Item = &'a Identity>) -> Option<Finding> {
+    let mut clusters: Vec<Vec<&Identity>> = Vec::new();
+    for identity in identities {
+        let own = clusters
+            .iter_mut()
+            .find(|cluster| !cluster.iter().any(|other| identity.conflicts_with(other)));
+        match own {
+            Some(cluster) => cluster.push(identity),
+            None => clusters.push(vec![identity]),
+        }
+    }
+    if clusters.len() < 2 {
+        return None;
+    }
+
+    let mut finding = Finding::default();
+    finding.code = "clusters-differ".to_owned();
+    finding.problem.severity = "error".to_owned();
+    finding.problem.text = format!("The endpoints belong to {} different clusters", clusters.len());
+    finding.problem.fix = FIX.to_owned();
+    finding.evidence = clusters
+        .iter()
+        .map(|cluster| describe(cluster, &clusters))
+        .collect();
+    Some(finding)
+}
+
+/// `a:2379 and b:2379: cluster 5f, at revision 12, with a leader`
+fn describe(cluster: &[&Identity], all: &[Vec<&Identity>]) -> String {
+    let endpoints: Vec<String> = cluster.iter().map(|it| it.endpoint.clone()).collect();
+    let revision = cluster.iter().map(|it| it.revision).max().unwrap_or(0);
+
+    let id = cluster[0].cluster_id;
+    let is_id_shared = all.iter().filter(|other| other[0].cluster_id == id).count() > 1;
+    let history = if is_id_shared {
+        " (same ID, separate history)"
+    } else {
+        ""
+    };
+
+    let state = if cluster.iter().any(|it| it.is_standby) {
+        "a standby"
+    } else if cluster.iter().any(|it| it.has_leader) {
+        "with a leader"
+    } else {
+        "without a leader"
+    };
+    format!(
+        "{}: cluster {id:x}{history}, at revision {revision}, {state}",
+        list(&endpoints)
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(term_ids: &[(u64, u64)], serving_term: Option<u64>) -> Identity {
+        Identity {
+            term_ids: term_ids.iter().copied().collect(),
+            serving_term,
+            ..Identity::default()
+        }
+    }
+
+    #[test]
+    fn only_evidence_separates_endpoints_with_the_same_cluster_id() {
+        let current = member(&[(2, 7), (4, 8)], None);
+        for (what, other, is_separate) in [
+            ("a new member", member(&[], None), false),
+            ("a lagging member", member(&[(1, 6)], None), false),
+            ("a deposed leader", member(&[(2, 7), (3, 9)], None), false),
+            ("asked before an election", member(&[(2, 7)], Some(4)), false),
+            ("a wiped twin", member(&[(2, 9)], None), true),
+            ("the original of a copy", member(&[(2, 7)], Some(2)), true),
+        ] {
+            assert_eq!(
+                several_clusters([&current, &other]).is_some(),
+                is_separate,
+                "{what}"
+            );
+            assert_eq!(
+                several_clusters([&other, &current]).is_some(),
+                is_separate,
+                "{what}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_finding_lists_the_endpoints_of_each_cluster() {
+        let identities = [("a", 1), ("b", 2), ("c", 1)].map(|(endpoint, cluster_id)| Identity {
+            endpoint: endpoint.to_owned(),
+            cluster_id,
+            revision: 5,
+            has_leader: true,
+            is_standby: cluster_id == 2,
+            ..Identity::default()
+        });
+        assert_eq!(
+            several_clusters(&identities).unwrap().evidence,
+            [
+                "a and c: cluster 1, at revision 5, with a leader",
+                "b: cluster 2, at revision 5, a standby"
+            ]
+        );
+    }
+}
