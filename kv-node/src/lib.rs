@@ -144,5 +144,9 @@ pub async fn run(args: cli::Args, shutdown: impl Future<Output = ()> + Send) -> 
     kv_process::private::keep_all();
     let settings = args.settings()?;
     let env = settings.env();
-    running::lifecycle::run(settings, env, shutdown).await
+    let (dir, wal_dir) = (settings.data_dir.clone(), settings.wal_dir.clone());
+
+    let ended = running::lifecycle::run(settings, env, shutdown).await;
+    data_dir::owner::hand_back(&dir, wal_dir.as_deref());
+    ended
 }

@@ -89,7 +89,7 @@ impl LogFile {
             }
             *file = open(&self.path)?;
             // A running node creates files that only its user can read, but a collector may be another user.
-            file.set_permissions(full.permissions())?;
+            kv_process::private::ignore_refusal(file.set_permissions(full.permissions()))?;
             self.remove_old(rotation, now)
         });
         // If the rotation has failed, a file that is too large is better than a lost line.

@@ -36,7 +36,10 @@ pub fn keep_all() {
 /// If the file system returns an error.
 pub fn share(path: &Path) -> io::Result<()> {
     match UMASK.get() {
-        Some(umask) => Ok(chmod(path, (Mode::RWXU | Mode::RWXG | Mode::RWXO) - *umask)?),
+        Some(umask) => {
+            let mode = (Mode::RWXU | Mode::RWXG | Mode::RWXO) - *umask;
+            ignore_refusal(chmod(path, mode).map_err(Into::into))
+        }
         None => Ok(()),
     }
 }
@@ -53,8 +56,42 @@ pub fn create(path: &Path) -> io::Result<File> {
         .mode(0o600)
         .open(path)?;
     // Opening an existing file does not change its mode.
-    file.set_permissions(Permissions::from_mode(0o600))?;
-    Ok(file)
+    match file.set_permissions(Permissions::from_mode(0o600)) {
+        // Either the mount has fixed modes, or the file belongs to another user. A new file is as private as the mount allows.
+        Err(error) if is_refused(&error) => {
+            drop(file);
+            fs::remove_file(path)?;
+            create_new(path)
+        }
+        changed => changed.map(|()| file),
+    }
+}
+
+/// Whether a file system has refused to change a file's mode or times. Mounts with a fixed owner, such as SMB shares, always do.
+fn is_refused(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported
+    )
+}
+
+/// The result of changing a file's mode or times, for a caller that can continue if the mount does not allow that.
+///
+/// # Errors
+/// All other errors.
+#[doc(hidden)]
+pub fn ignore_refusal(changed: io::Result<()>) -> io::Result<()> {
+    match changed {
+        Err(error) if is_refused(&error) => Ok(()),
+        changed => changed,
+    }
+}
+
+/// Whether the mode of a file gives other users access.
+#[doc(hidden)]
+pub fn is_exposed(file: &File) -> bool {
+    file.metadata()
+        .is_ok_and(|metadata| metadata.mode() & OTHERS != 0)
 }
 
 /// Creates a file that only this user can access. Fails if there is one already, or a link.
@@ -147,6 +184,15 @@ fn shut_all(path: &Path) -> io::Result<bool> {
 /// # Errors
 /// If the file system returns an error.
 pub fn hand_over(dir: &Path) -> io::Result<()> {
+    hand_over_entries(dir, |_| true)
+}
+
+/// Like [`hand_over`], only for the entries whose names are `is_own`, with everything in them.
+///
+/// # Errors
+/// If the file system returns an error.
+#[doc(hidden)]
+pub fn hand_over_entries(dir: &Path, is_own: fn(&str) -> bool) -> io::Result<()> {
     if !geteuid().is_root() {
         return Ok(());
     }
@@ -157,17 +203,18 @@ pub fn hand_over(dir: &Path) -> io::Result<()> {
             dir.as_fd(),
             Uid::from_raw(owner.uid()),
             Gid::from_raw(owner.gid()),
+            is_own,
         ),
     }
 }
 
 /// The owner can change the directory at the same time. So names are looked up in open directories and links are not
 /// followed: otherwise, the owner could get any file of the machine.
-fn give(dir: BorrowedFd<'_>, owner: Uid, group: Gid) -> io::Result<()> {
+fn give(dir: BorrowedFd<'_>, owner: Uid, group: Gid, is_own: fn(&str) -> bool) -> io::Result<()> {
     for entry in Dir::read_from(dir)? {
         let entry = entry?;
         let name = entry.file_name();
-        if name == c"." || name == c".." {
+        if name == c"." || name == c".." || !is_own(&name.to_string_lossy()) {
             continue;
         }
         let found = statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
@@ -178,7 +225,12 @@ fn give(dir: BorrowedFd<'_>, owner: Uid, group: Gid) -> io::Result<()> {
         }
         if is_dir {
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            give(openat(dir, name, flags, Mode::empty())?.as_fd(), owner, group)?;
+            give(
+                openat(dir, name, flags, Mode::empty())?.as_fd(),
+                owner,
+                group,
+                |_| true,
+            )?;
         }
     }
     Ok(())

@@ -21,7 +21,7 @@ use kv_wal::internals::incidents::{exists, noted};
 /// The log in a data directory, or the link to it.
 pub(crate) const LOG: &str = "wal";
 /// The log below `--wal-dir`.
-const SUBDIRECTORY: &str = "quorate";
+pub(super) const SUBDIRECTORY: &str = "quorate";
 
 /// The file beside such a log that names its data directory.
 const OWNER: &str = "data-dir";

@@ -10,6 +10,7 @@ pub(crate) mod identity;
 pub(crate) mod last_error;
 pub(crate) mod last_start;
 pub(crate) mod log_dir;
+pub(crate) mod owner;
 pub(crate) mod quota;
 mod reserve;
 pub(crate) mod shared;
@@ -25,6 +26,8 @@ pub(crate) fn is_out_of_space(error: &std::io::Error) -> bool {
 fn directory_problem(error: &std::io::Error) -> &'static str {
     if is_out_of_space(error) {
         "its disk is full"
+    } else if error.kind() == std::io::ErrorKind::PermissionDenied {
+        "it must belong to this user, with all its files. If root has used or created it, correct that with `chown -R`"
     } else {
         "it must be a directory on a writable disk and belong to this user"
     }

@@ -152,8 +152,10 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
             fs::create_dir(&target)?;
             copy(&entry.path(), &target)?;
         } else if name != COMPLETE && name != OPENING {
-            fs::copy(entry.path(), &target)?;
-            File::open(target)?.sync_all()?;
+            // `fs::copy` also sets the mode, which some mounts refuse.
+            let mut copied = File::create(target)?;
+            io::copy(&mut File::open(entry.path())?, &mut copied)?;
+            copied.sync_all()?;
         }
     }
     Ok(())

@@ -1,0 +1,48 @@
+//! Keeps a data directory usable for its owner after a node has run on it as root, for example under sudo.
+
+use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
+
+use kv_process::private;
+use kv_wal::internals::incidents;
+
+use super::log_dir::SUBDIRECTORY;
+
+/// Prefixes of the names that a node creates in its data directory, or in a shared one. Other files of root stay root's.
+const CREATED: [&str; 7] = [
+    "identity.",
+    "revisions.",
+    "last-error.",
+    "wal",
+    "store",
+    "fixtures",
+    "node-",
+];
+
+/// Gives the files that a node has created as root to the user who usually runs it.
+pub(crate) fn hand_back(data_dir: &Path, wal_dir: Option<&Path>) {
+    if !rustix::process::geteuid().is_root() {
+        return;
+    }
+    match try_hand_back(data_dir, wal_dir) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            incidents::warn(
+                data_dir,
+                format!("cannot return the files to the owner of the data directory: {error}"),
+            );
+        }
+        _ => {}
+    }
+}
+
+fn try_hand_back(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
+    // The lock file is never replaced, so it shows who ran the node first. A container may always run as root on a user's directory.
+    let usual_user = fs::symlink_metadata(data_dir.join("LOCK"))?.uid();
+    if usual_user == 0 || usual_user != fs::metadata(data_dir)?.uid() {
+        return Ok(());
+    }
+
+    private::hand_over_entries(data_dir, |name| {
+        CREATED.iter().any(|prefix| name.starts_with(prefix))
+    })?;
+    wal_dir.map_or(Ok(()), |dir| private::hand_over(&dir.join(SUBDIRECTORY)))
+}
