@@ -365,7 +365,7 @@ impl<F: ReadAt> Database<F> {
     fn settings(&self) -> Result<Settings, BackupError> {
         let (is_enabled, revision) = self.auth()?;
         // All members of the new cluster must choose the same secret. Only the whole file reveals it: the hash of the
-        // backup is in logs.
+        // backup is in logs. The cluster adds a random salt before it signs tokens.
         let hasher = Sha256::new_with_prefix("quorate tokens");
         let secret = || FileDigest::new(self.reader.file(), hasher, self.reader.bytes()).finish();
         Ok(Settings {

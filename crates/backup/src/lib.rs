@@ -16,6 +16,8 @@ mod founder;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 pub mod legacy;
+mod succession;
+mod terms;
 mod unfinished;
 
 pub use bolt::ReadAt;
@@ -27,6 +29,8 @@ pub use unfinished::RESTORE_FILE;
 #[doc(hidden)]
 pub mod internals {
     pub use crate::etcd::{origin::Origin, write::write_with_origin};
+    pub use crate::succession::supersedes;
+    pub use crate::terms::{LogEnd, Term, Terms};
     pub use crate::unfinished::{BeginError, Unfinished};
 }
 

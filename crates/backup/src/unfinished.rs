@@ -14,6 +14,8 @@ use std::{
 pub const RESTORE_FILE: &str = "restore.quorate";
 /// The temporary name of the backup. Earlier releases used the same one, so their interrupted restores are recognized too.
 const PART: &str = "restore.quorate.part";
+/// The top directory of an empty volume often contains this.
+const LOST_AND_FOUND: &str = "lost+found";
 /// Prefixes of the names of all files that an attempt creates.
 const LEFTOVERS: [&str; 3] = ["restore.quorate.", "identity.", "LOCK"];
 
@@ -99,16 +101,17 @@ impl Unfinished {
         sync_dir(&self.dir)
     }
 
-    /// Leaves the directory as it was found: missing, empty, or marked by an earlier attempt.
-    pub fn withdraw(mut self) {
+    /// Leaves the directory as it was found: missing, empty, or marked by an earlier attempt. Returns whether the mark is gone.
+    pub fn withdraw(mut self) -> bool {
         if self.is_retry || self.clear().is_err() {
-            return;
+            return false;
         }
         // If this fails, the directory stays marked, which is safe.
         self.is_marked = fs::remove_file(self.path()).is_err();
         for dir in &self.created {
             let _ = fs::remove_dir(dir);
         }
+        !self.is_marked
     }
 
     /// Removes all that an attempt has written, except the mark.
@@ -142,7 +145,8 @@ impl Drop for Unfinished {
 
 /// Whether a directory contains the files of an unfinished attempt, and not nothing.
 fn is_retry(dir: &Path) -> Result<bool, BeginError> {
-    let names = names(dir)?;
+    let mut names = names(dir)?;
+    names.retain(|name| name != LOST_AND_FOUND);
     let is_marked = names.iter().any(|name| name == PART);
     if names.is_empty() || (is_marked && names.iter().all(|name| is_leftover(name))) {
         return Ok(is_marked);

@@ -1,13 +1,14 @@
 //! What a backup records about its source, in a bucket of its own.
 
 use super::Database;
-use crate::{bolt::ReadAt, error::BackupError};
+use crate::{bolt::ReadAt, error::BackupError, terms::Terms};
 
 /// etcd keeps this bucket without reading it. Its name sorts after all others.
 pub(super) const BUCKET: &str = "quorate_origin";
 const INCOMPLETE: &[u8] = b"incomplete";
 const LINEAGE: &[u8] = b"lineage";
 const STANDBY: &[u8] = b"standby";
+const TERMS: &[u8] = b"terms";
 
 /// The source of a backup. Backups of etcd and of earlier releases have the default.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -18,6 +19,8 @@ pub struct Origin {
     pub incomplete: Option<String>,
     /// Whether the cluster was a copy of another one, which may have had later writes.
     pub is_standby: bool,
+    /// The terms of the cluster's log, up to the last entry in the backup.
+    pub terms: Option<Terms>,
 }
 
 impl Origin {
@@ -35,10 +38,12 @@ impl Origin {
 
     /// The entries of the bucket, in the order of their keys.
     pub(super) fn entries(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let encode = |terms| serde_json::to_vec(terms).expect("it has only numbers");
         let values = [
             (INCOMPLETE, self.incomplete.clone().map(String::into_bytes)),
             (LINEAGE, self.lineage_id.map(|id| id.to_be_bytes().to_vec())),
             (STANDBY, self.is_standby.then(|| vec![1])),
+            (TERMS, self.terms.as_ref().map(encode)),
         ];
         values
             .into_iter()
@@ -62,6 +67,7 @@ impl Origin {
                 INCOMPLETE => origin.incomplete = Some(String::from_utf8_lossy(&entry.value).into_owned()),
                 LINEAGE => origin.lineage_id = entry.value[..].try_into().ok().map(u64::from_be_bytes),
                 STANDBY => origin.is_standby = true,
+                TERMS => origin.terms = serde_json::from_slice(&entry.value).ok(),
                 _ => {}
             }
         }
@@ -80,10 +86,20 @@ mod tests {
 
     #[test]
     fn the_origin_is_read_back_and_adds_nothing_by_default() {
+        let term = |number| crate::terms::Term {
+            number,
+            first_index: number << 40,
+            id: Some(u64::MAX),
+        };
         let marked = Origin {
             lineage_id: Some(u64::MAX - 7),
             incomplete: Some("2 keys are lost".to_owned()),
             is_standby: true,
+            // More than a page.
+            terms: Some(Terms {
+                terms: (1..=64).map(term).collect(),
+                last_index: 1 << 50,
+            }),
         };
         for (origin, has_bucket) in [(marked, true), (Origin::default(), false)] {
             let mut file = Vec::new();

@@ -20,7 +20,7 @@ use futures::Stream;
 use kv_backup::{
     BackupError, Changes, Founder, RESTORE_FILE,
     etcd::{self, Database, Summary},
-    internals::{Origin, write_with_origin},
+    internals::{Origin, Term, Terms, write_with_origin},
     legacy::Decoder,
 };
 use kv_core::{MetadataEntry, Position, Record, Revision, internals::Role};
@@ -37,6 +37,7 @@ use tokio::{
 };
 
 use crate::{
+    consensus::raft::term_history::TermHistory,
     format::{
         self, FormatError,
         types::{ClusterConfig, LogId, Member, RaftPoint, StoredMembership},
@@ -79,19 +80,35 @@ pub(crate) async fn stream_at(
     stream_with(store, None, unread_max).await
 }
 
-/// Like [`stream_at`] for the store of a node. The backup has the lineage ID even if the cluster has no configuration.
+/// Like [`stream_at`] for the store of a node. The backup has the terms of the log, and the lineage ID even if the cluster has no
+/// configuration.
 pub(crate) async fn stream_of(
     node: &Node,
 ) -> (
     Option<Position>,
     impl Stream<Item = Result<Piece, StoreFault>> + Send + 'static + use<>,
 ) {
-    stream_with(node.store().clone(), node.lineage_id(), UNREAD_MAX).await
+    let history = node.inner.peer_logs.history().clone();
+    stream_with(node.store().clone(), Some(history), UNREAD_MAX).await
+}
+
+/// The terms of a node's log, in the form that backups record.
+pub(super) fn terms_of(history: &TermHistory) -> Option<Terms> {
+    let log = history.summary()?;
+    let terms = log.terms.iter().map(|record| Term {
+        number: record.term,
+        first_index: record.first,
+        id: record.id,
+    });
+    Some(Terms {
+        terms: terms.collect(),
+        last_index: log.last,
+    })
 }
 
 async fn stream_with(
     store: Store,
-    lineage_id: Option<u64>,
+    log: Option<TermHistory>,
     unread_max: Duration,
 ) -> (
     Option<Position>,
@@ -123,7 +140,7 @@ async fn stream_with(
             index: header.index,
         }));
         let is_wanted = || !sender.is_closed();
-        match view.and_then(|view| write_view(&view, lineage_id, is_wanted, &mut |piece| send(Ok(piece)))) {
+        match view.and_then(|view| write_view(&view, log.as_ref(), is_wanted, &mut |piece| send(Ok(piece)))) {
             Ok(()) => metrics::backup_took(started.elapsed()),
             Err(fault) => {
                 send(Err(fault));
@@ -145,7 +162,7 @@ async fn stream_with(
 /// Also stops, even before the first piece, once `is_wanted` returns `false`.
 fn write_view(
     view: &SnapshotView,
-    lineage_id: Option<u64>,
+    log: Option<&TermHistory>,
     is_wanted: impl Fn() -> bool,
     send: &mut impl FnMut(Piece) -> bool,
 ) -> Result<(), StoreFault> {
@@ -166,10 +183,11 @@ fn write_view(
         MetadataEntry::Source(source) => Some(*source),
         _ => None,
     });
-    let origin = origin(
-        history.map(|history| history.id).or(lineage_id),
-        Role::of(source, header.revision),
-    );
+    let lineage_id = history.map(|history| history.id).or_else(|| log?.lineage());
+    let origin = Origin {
+        terms: log.and_then(terms_of).and_then(|terms| terms.up_to(header.index)),
+        ..origin(lineage_id, Role::of(source, header.revision))
+    };
     // An error without a fault ends the backup early.
     let records = || {
         view.records().map(|record| {
@@ -208,6 +226,7 @@ pub(crate) fn origin(lineage_id: Option<u64>, role: Role) -> Origin {
         lineage_id,
         incomplete,
         is_standby: role != Role::Primary,
+        terms: None,
     }
 }
 

@@ -21,8 +21,8 @@ use std::{
 
 use futures::StreamExt;
 use kv_archive::{ArchiveError, internals::NOT_ENCRYPTING};
-use kv_backup::{Backup, BackupError};
-use kv_core::internals::Evidence;
+use kv_backup::{Backup, BackupError, internals::Terms};
+use kv_core::{Position, internals::Evidence};
 use kv_process::child::Group;
 use kv_store::StoreFault;
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
@@ -255,13 +255,23 @@ impl Scheduled {
         Ok(true)
     }
 
-    /// The backups whose revision the store has not reached, or has reached with another write.
+    /// The backups whose revision the store has not reached, or has reached with other writes.
     fn diverged(&self, entries: Vec<Entry>) -> Result<Vec<Entry>, StoreFault> {
+        let terms = self.terms();
         let mut diverged = Vec::new();
         for entry in entries {
-            let Point { revision, unix_ms } = entry.point;
+            let Point {
+                revision,
+                unix_ms,
+                log_end,
+            } = entry.point;
+            let by_log = terms
+                .as_ref()
+                .zip(log_end)
+                .map(|(terms, end)| terms.evidence_of(end));
             if self.node.store().revision() < revision
-                || Evidence::of_times(self.point(revision)?.unix_ms, unix_ms) == Evidence::Contradicts
+                || by_log == Some(Evidence::Contradicts)
+                || Evidence::of_times(self.written_ms(revision)?, unix_ms) == Evidence::Contradicts
             {
                 diverged.push(entry);
             }
@@ -269,10 +279,22 @@ impl Scheduled {
         Ok(diverged)
     }
 
-    fn point(&self, revision: i64) -> Result<Point, StoreFault> {
+    fn point(&self, at: Position) -> Result<Point, StoreFault> {
+        Ok(Point {
+            revision: at.revision,
+            unix_ms: self.written_ms(at.revision)?,
+            log_end: self.terms().and_then(|terms| terms.up_to(at.index)?.end()),
+        })
+    }
+
+    fn terms(&self) -> Option<Terms> {
+        backup::terms_of(self.node.inner.peer_logs.history())
+    }
+
+    /// When a revision was written, unless it has been compacted.
+    fn written_ms(&self, revision: i64) -> Result<Option<u64>, StoreFault> {
         let authors = block_in_place(|| self.node.store().authors(revision..=revision, 1))?;
-        let unix_ms = authors.first().map(|author| author.unix_ms);
-        Ok(Point { revision, unix_ms })
+        Ok(authors.first().map(|author| author.unix_ms))
     }
 
     /// Deletes the backups beyond the retained number, and returns the latest one.
@@ -331,7 +353,7 @@ impl Scheduled {
         let mut unsynced = 0;
         let mut is_first = true;
         let (position, pieces) = backup::stream_of(&self.node).await;
-        let point = position.map(|at| self.point(at.revision)).transpose()?;
+        let point = position.map(|at| self.point(at)).transpose()?;
         let mut pieces = std::pin::pin!(pieces);
         let mut encryptor = self.options.recipients.encryptor()?;
         loop {

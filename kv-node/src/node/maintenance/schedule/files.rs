@@ -12,7 +12,7 @@ use std::{
     time::SystemTime,
 };
 
-use kv_backup::Hash;
+use kv_backup::{Hash, internals::LogEnd};
 use kv_process::private;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +22,9 @@ pub(super) struct Point {
     pub revision: i64,
     /// When that revision was written, if known. A cluster whose disks were put back can reach the same revision again, at another time.
     pub unix_ms: Option<u64>,
+    /// Shows a rollback even after the revision has been compacted. Release 0.1.4 does not have this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log_end: Option<LogEnd>,
 }
 
 /// A backup in the index.
@@ -33,6 +36,9 @@ pub(super) struct Entry {
     fingerprint: String,
     /// Whether `--backup-command` has succeeded for it.
     pub is_passed_on: bool,
+    /// When it was saved, if the mount refused to record that as the file's time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    saved_at: Option<SystemTime>,
 }
 
 /// The latest backup.
@@ -73,7 +79,7 @@ impl Files {
     pub(super) fn own(&self) -> io::Result<Vec<Entry>> {
         fs::read_dir(&self.dir)?;
         let json = unless_unavailable(fs::read(self.index()))?;
-        let listed = json.map_or(Ok(Vec::new()), |json| serde_json::from_slice::<Vec<Entry>>(&json));
+        let listed = json.map_or(Ok(Vec::new()), |json| parse_index(&json));
         let listed = listed.unwrap_or_else(|error| {
             tracing::warn!(%error, index = %self.index().display(), "the backup index is damaged, so the backups that it lists are never deleted");
             Vec::new()
@@ -116,7 +122,8 @@ impl Files {
         let now = SystemTime::now();
         let mut saved = Vec::new();
         for entry in self.own()? {
-            let at = fs::metadata(self.dir.join(&entry.name))?.modified()?;
+            let modified = fs::metadata(self.dir.join(&entry.name))?.modified()?;
+            let at = entry.saved_at.unwrap_or(modified);
             // If the clock was set back, files from the future count as the oldest.
             saved.push(((at <= now).then_some(at), entry));
         }
@@ -131,7 +138,13 @@ impl Files {
 
     /// Creates the file for the next backup.
     pub(super) fn begin(&self) -> io::Result<File> {
-        private::create(&self.part())
+        let part = private::create(&self.part())?;
+        if !self.is_encrypted && private::is_exposed(&part) {
+            tracing::warn!(
+                "other users may be able to read the backups, because --backup-dir has fixed permissions"
+            );
+        }
+        Ok(part)
     }
 
     /// Removes what a node leaves behind if it stops while it saves a backup.
@@ -146,12 +159,17 @@ impl Files {
     pub(super) fn finish(&self, point: Point) -> io::Result<()> {
         // The clock of a file server can differ from ours.
         let part = File::options().write(true).open(self.part())?;
-        part.set_modified(SystemTime::now())?;
+        let now = SystemTime::now();
+        let stamped = part.set_modified(now);
+        let saved_at = stamped.is_err().then_some(now);
+        private::ignore_refusal(stamped)?;
+
         let entry = Entry {
             name: self.name_for(point)?,
             point,
             fingerprint: fingerprint(&self.part())?,
             is_passed_on: false,
+            saved_at,
         };
         let file = self.dir.join(&entry.name);
         // Update the index before the rename, so that a crash leaves no backup unlisted. An entry without its file has no effect.
@@ -176,6 +194,11 @@ impl Files {
         }
         Ok(name)
     }
+}
+
+/// An editor may have saved the index with a byte order mark, or as UTF-16.
+fn parse_index(json: &[u8]) -> io::Result<Vec<Entry>> {
+    Ok(serde_json::from_str(&kv_input::decode(json)?)?)
 }
 
 /// The end of a file, which identifies a backup: it is the hash of a plain one, and contains the authentication tag of an encrypted one.
@@ -219,6 +242,7 @@ mod tests {
             .finish(Point {
                 revision,
                 unix_ms: None,
+                log_end: None,
             })
             .unwrap();
         files.rotate(1).unwrap();
@@ -258,6 +282,16 @@ mod tests {
                 "quorate-c1-000000000005_3.db.age latest",
             ]
         );
+    }
+
+    #[test]
+    fn an_index_may_begin_with_a_byte_order_mark() {
+        let dir = tempfile::tempdir().unwrap();
+        let own = files(dir.path(), 1);
+        save(&own, 1, "listed");
+        let json = fs::read_to_string(own.index()).unwrap();
+        fs::write(own.index(), format!("\u{feff}{json}")).unwrap();
+        assert_eq!(own.own().unwrap().len(), 1);
     }
 
     #[test]
