@@ -139,6 +139,12 @@ pub mod internals {
     pub use crate::selector::{Selector, separator};
     pub use crate::unswept::Unswept;
 
+    /// Whether the secret for tokens may have been derived from a backup. Every import sets [`crate::Settings::valid_from`]. So does
+    /// disabling authentication, and the two cannot be told apart later.
+    pub fn may_have_imported_secret(auth: &crate::Auth) -> bool {
+        auth.is_enabled() && auth.valid_from() > 0
+    }
+
     /// An estimate of the memory that the keys, their unswept writes and the leases take.
     pub fn memory_bytes(state: &crate::State) -> u64 {
         state.index.memory_bytes() + state.leases.memory_bytes()

@@ -129,6 +129,11 @@ impl Auth {
         self.settings.secret.as_ref()
     }
 
+    /// See [`Settings::valid_from`].
+    pub(crate) fn valid_from(&self) -> u64 {
+        self.settings.valid_from
+    }
+
     /// A user by name.
     pub fn user(&self, name: &str) -> Option<&User> {
         self.users.get(name)
