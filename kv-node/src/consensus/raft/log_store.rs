@@ -296,7 +296,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
         let last = last_log_id.map(|id| id.index);
-        self.history.note_truncation(last)?;
+        self.history.note_truncation(last_log_id.as_ref().map(position))?;
         durable(|done| self.wal.truncate_after(last, done)).await
     }
 

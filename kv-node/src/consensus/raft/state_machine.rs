@@ -155,11 +155,23 @@ impl StateMachine {
             .history
             .as_ref()
             .map(|lineage| lineage.id);
+        self.note_standby();
         self.history.note_cluster_config(lineage);
+    }
+
+    fn note_standby(&self) {
+        let is_standby = self.store.with_state(|state| state.source().is_some());
+        let config = self.cluster_config.borrow();
+        let was_promoted = config.history.as_ref().is_some_and(|lineage| {
+            lineage.promotions > 0 || lineage.ancestors.iter().any(|fork| fork.is_forced)
+        });
+        self.history
+            .note_standby(is_standby || config.has_followed || was_promoted);
     }
 
     fn set_source(&self) {
         let source = self.store.with_state(|state| state.source().copied());
+        self.note_standby();
         self.source
             .send_if_modified(|known| std::mem::replace(known, source) != source);
     }

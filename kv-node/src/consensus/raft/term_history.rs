@@ -8,6 +8,8 @@
 //! rejected between conflicting logs too. Leaders before release 0.1.4 send no summary, so only the checks in the log store and the state
 //! machine cover them.
 
+#[cfg(test)]
+mod properties;
 mod recover;
 
 use std::{
@@ -55,6 +57,8 @@ struct State {
     log: LogSummary,
     /// The lineage ID in the cluster's configuration. It takes precedence, because a promotion or a standby's source can change it.
     configured_lineage: Option<u64>,
+    /// See [`LogSummary::has_original_lineage`].
+    has_original_lineage: bool,
     /// The last entry that Raft has applied or called committed. `log` can know of later ones from before the start.
     irrevocable: Option<u64>,
     vote: Option<Vote>,
@@ -69,6 +73,7 @@ impl State {
     fn summary(&self) -> LogSummary {
         LogSummary {
             lineage: self.configured_lineage.or(self.log.lineage),
+            has_original_lineage: self.has_original_lineage,
             ..self.log.clone()
         }
     }
@@ -96,7 +101,8 @@ impl State {
     /// Notes that the store has applied the log up to an entry, which it may have got with a snapshot from `source`.
     fn reach(&mut self, applied: Position) {
         let Position { term, index } = applied;
-        if !self.log.has(term, index) {
+        // After a crash, the store can be more terms behind the log than the summary remembers.
+        if !self.log.has(term, index) && !self.log.may_have_forgotten(term, index) {
             let source = self.source.clone().filter(|source| source.has(term, index));
             let mut log = source.unwrap_or_else(|| LogSummary::ending_with(term, index));
             log.truncate_after(Some(index));
@@ -249,6 +255,12 @@ impl TermHistory {
         let mut state = self.0.state.lock();
         for appended in entries {
             let Position { term, index } = appended.position;
+            // The entries that follow a snapshot can arrive before it is installed. The last known term must not extend over the gap.
+            let follows_gap = index > state.log.last + 1;
+            planted!("unknown-terms-differ" => let follows_gap = false);
+            if follows_gap {
+                state.log.terms.clear();
+            }
             if state.log.end().is_none_or(|(last, _)| last != term) {
                 let id = state.id_of(term);
                 state.log.push(TermRecord {
@@ -272,11 +284,12 @@ impl TermHistory {
         }
     }
 
-    /// Notes that the entries after an index are about to be removed.
+    /// Notes that the entries after `kept` are about to be removed.
     ///
     /// # Errors
     /// If one of them is committed. Only a leader of an earlier release can get this far with another history.
-    pub(crate) fn note_truncation(&self, last: Option<u64>) -> io::Result<()> {
+    pub(crate) fn note_truncation(&self, kept: Option<Position>) -> io::Result<()> {
+        let last = kept.map(|kept| kept.index);
         let mut state = self.0.state.lock();
         let committed = state.irrevocable.filter(|committed| Some(*committed) > last);
         planted!("terms-trusted" => let committed = None);
@@ -286,6 +299,11 @@ impl TermHistory {
             )));
         }
         state.log.truncate_after(last);
+        // A summary without terms would describe an empty log.
+        if let Some(kept) = kept.filter(|_| state.log.terms.is_empty()) {
+            state.log.push(TermRecord::at(kept.term, kept.index));
+            state.log.last = kept.index;
+        }
         Ok(())
     }
 
@@ -319,6 +337,11 @@ impl TermHistory {
             record.revision = Some(revision);
             self.0.unsaved.notify_one();
         }
+    }
+
+    /// Notes whether the cluster is or was a standby, whose lineage ID can change.
+    pub(crate) fn note_standby(&self, was_standby: bool) {
+        self.0.state.lock().has_original_lineage = !was_standby;
     }
 
     /// Notes the lineage ID in the applied cluster configuration.
@@ -395,8 +418,8 @@ mod tests {
     #[test]
     fn applied_entries_are_neither_truncated_nor_replaced() {
         let history = follower();
-        assert!(history.note_truncation(Some(1)).is_err());
-        assert!(history.note_truncation(Some(2)).is_ok());
+        assert!(history.note_truncation(Some(Position::new(1, 1))).is_err());
+        assert!(history.note_truncation(Some(Position::new(1, 2))).is_ok());
         let applied = Some(Position::new(1, 2));
         history.restore_from(Some(leader(2)));
         assert!(history.note_snapshot(applied, Position::new(2, 9)).is_err());

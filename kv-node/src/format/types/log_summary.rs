@@ -6,11 +6,15 @@
 //!
 //! A chain of checksums would prove the same, but only for entries that both members still have. The list of terms is short enough to
 //! outlive the log, and it shows where two histories have forked.
+//!
+//! A summary does not know every entry. An unknown entry counts neither as different nor as equal.
 
 use serde::{Deserialize, Serialize};
 
 /// The number of terms that a member remembers. Its summary must fit into a header of HTTP/2.
 pub(crate) const TERMS_MAX: usize = 64;
+/// The index at which the first leader of a cluster begins, after the entry with the initial members.
+const FIRST_LEADER_INDEX: u64 = 1;
 
 /// A term that has entries in a log. It is stored and sent as an array of its fields, with 0 for an unknown value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +83,9 @@ pub(crate) struct LogSummary {
     pub last: u64,
     /// The index of the last entry that is known to be committed.
     pub committed: Option<u64>,
+    /// Whether the cluster is known to have had no other lineage ID, because it has never been a standby. Release 0.1.4 does not say.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_original_lineage: bool,
 }
 
 impl LogSummary {
@@ -108,6 +115,30 @@ impl LogSummary {
     /// Whether the log has, or had, an entry with this term and index.
     pub(crate) fn has(&self, term: u64, index: u64) -> bool {
         self.record_at(index).is_some_and(|record| record.term == term)
+    }
+
+    /// Whether an entry can be one of those before the oldest remembered term.
+    pub(crate) fn may_have_forgotten(&self, term: u64, index: u64) -> bool {
+        planted!("unknown-terms-differ" => return false);
+        let oldest = self.terms.first();
+        oldest.is_some_and(|oldest| index < oldest.first && term <= oldest.term)
+    }
+
+    /// Like [`LogSummary::record_at`], but only if the result is reliable enough for a comparison.
+    ///
+    /// If the store was [`TERMS_MAX`] terms behind the log at a start, release 0.1.4 dropped the terms in between. Such summaries are
+    /// stored and passed on with snapshots, so the end of a term before a jump of that size is unknown.
+    fn certain_record_at(&self, index: u64) -> Option<&TermRecord> {
+        let record = self.record_at(index)?;
+        planted!("unknown-terms-differ" => return Some(record));
+        let jump = self
+            .record_after(index)
+            .map_or(0, |next| next.term.saturating_sub(record.term));
+        (index == record.first || jump < TERMS_MAX as u64).then_some(record)
+    }
+
+    fn record_after(&self, index: u64) -> Option<&TermRecord> {
+        self.terms.iter().find(|record| record.first > index)
     }
 
     /// Adds a term, and forgets the oldest one if there are too many.
@@ -143,6 +174,15 @@ impl LogSummary {
         other.committed.is_some_and(|index| self.lacks(other, index))
     }
 
+    /// Whether this log is known to have committed everything that the other one has. Only that justifies discarding the other one.
+    pub(crate) fn has_committed(&self, other: &LogSummary) -> bool {
+        let Some(index) = other.committed else {
+            return true;
+        };
+        let records = self.certain_record_at(index).zip(other.certain_record_at(index));
+        self.committed >= other.committed && records.is_some_and(|(own, theirs)| own.matches(theirs))
+    }
+
     /// Whether the two cannot belong to one history: they have committed different entries at one index, or one term had two leaders.
     /// Neither can happen while all disks are intact, however old the summaries are.
     pub(crate) fn conflicts_with(&self, other: &LogSummary) -> bool {
@@ -159,24 +199,38 @@ impl LogSummary {
     /// Whether this log certainly lacks the entry that the other one has at an index.
     fn lacks(&self, other: &LogSummary, index: u64) -> bool {
         planted!("terms-trusted" => return false);
-        let Some(theirs) = other.record_at(index) else {
+        if index > self.last {
+            return true;
+        }
+        let Some(theirs) = other.certain_record_at(index) else {
             return false;
         };
-        match (self.record_at(index), self.terms.first()) {
-            (Some(own), _) => !own.matches(theirs),
-            (None, Some(oldest)) if index < oldest.first && theirs.term < oldest.term => {
-                // The term is forgotten here, so only the lineage can show a difference.
-                differ(self.lineage, other.lineage)
-            }
-            (None, Some(oldest)) if index < oldest.first => !oldest.matches(theirs),
-            (None, _) => true,
+        if let Some(own) = self.certain_record_at(index) {
+            return !own.matches(theirs);
         }
+
+        // The entry is unknown here, but its term cannot be later than that of the next known one.
+        match self.record_after(index) {
+            Some(next) if theirs.term >= next.term => !next.matches(theirs),
+            Some(_) => self.has_other_origin(other),
+            // The log is empty, unless release 0.1.4 has truncated all the terms that it remembered.
+            None => self.last == 0,
+        }
+    }
+
+    /// Whether the two logs began with different first leaders. Different lineage IDs alone do not show that: a member may have been down
+    /// while its cluster was promoted, or may have the ID of a leader that never committed anything.
+    fn has_other_origin(&self, other: &LogSummary) -> bool {
+        planted!("unknown-terms-differ" => return differ(self.lineage, other.lineage));
+        let first_leader = other.record_at(FIRST_LEADER_INDEX).and_then(|record| record.id);
+        let is_proven = first_leader == other.lineage && other.committed >= Some(FIRST_LEADER_INDEX);
+        self.has_original_lineage && is_proven && differ(self.lineage, other.lineage)
     }
 
     /// The last revision that two conflicting logs have in common, if one of them still knows it.
     pub(crate) fn last_common_revision(&self, other: &LogSummary) -> Option<i64> {
         let agree_at = |index| {
-            let records = self.record_at(index).zip(other.record_at(index));
+            let records = self.certain_record_at(index).zip(other.certain_record_at(index));
             records.map(|(own, theirs)| own.matches(theirs))
         };
         // Two logs begin to differ where one of them begins a term.
@@ -230,15 +284,47 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_lineage_decides_about_a_term_that_is_forgotten() {
+    fn a_forgotten_term_differs_only_if_the_first_leaders_do() {
         let entries: Vec<_> = (0..100).map(|term| (term, term)).collect();
-        let of_lineage = |lineage, log| LogSummary { lineage, ..log };
-        let current = of_lineage(Some(1), summary(&entries, 99));
-        assert_eq!(current.terms.len(), TERMS_MAX);
-        for (lineage, conflicts) in [(Some(1), false), (None, false), (Some(2), true)] {
-            let returning = of_lineage(lineage, summary(&entries[..5], 4));
-            assert_eq!(returning.conflicts_with(&current), conflicts);
+        for (case, has_original_lineage, first_leader, lineage, conflicts) in [
+            ("same cluster", true, 1, Some(1), false),
+            ("earlier release", true, 0, None, false),
+            ("lineage drawn during an upgrade", true, 0, Some(2), false),
+            ("promoted since", false, 2, Some(2), false),
+            ("founded again", true, 2, Some(2), true),
+        ] {
+            let current = LogSummary {
+                lineage: Some(1),
+                has_original_lineage,
+                ..summary(&entries, 99)
+            };
+            let returning = LogSummary {
+                lineage,
+                ..summary(&[(0, 0), (1, first_leader)], 1)
+            };
+
+            assert_eq!(returning.conflicts_with(&current), conflicts, "{case}");
             assert_eq!(returning.last_common_revision(&current), None);
+            assert!(!current.has_committed(&returning), "{case}");
+        }
+    }
+
+    #[test]
+    fn terms_that_release_0_1_4_has_dropped_are_unknown() {
+        let entries: Vec<_> = (0..160).map(|index| (index / 2, 7)).collect();
+        let with_gap: LogSummary = serde_json::from_str(
+            r#"{"terms":[[2,5,0,0],[78,157,7,0],[79,158,7,0]],"last":159,"committed":159}"#,
+        )
+        .unwrap();
+
+        for committed in 0..entries.len() {
+            let intact = summary(&entries[..=committed], committed as u64);
+            assert!(!with_gap.conflicts_with(&intact), "{committed}");
+            assert!(!with_gap.lacks_committed(&intact), "{committed}");
+        }
+        for common in [100, 158] {
+            let forked = summary(&[&entries[..common], &[(80, 9)]].concat(), common as u64);
+            assert!(with_gap.conflicts_with(&forked), "{common}");
         }
     }
 

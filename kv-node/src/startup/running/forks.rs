@@ -83,7 +83,7 @@ impl Running {
         Some(
             leaders
                 .filter_map(|leader| leader.log)
-                .any(|log| !log.lacks_committed(&own)),
+                .any(|log| log.has_committed(&own)),
         )
     }
 

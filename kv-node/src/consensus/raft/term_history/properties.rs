@@ -1,0 +1,118 @@
+//! However much a member has forgotten, its summary never conflicts with the log that it replicates.
+
+use bytes::Bytes;
+use kv_wal::Position;
+use proptest::{prelude::*, sample::Index};
+
+use super::TermHistory;
+use crate::format::types::log_summary::tests::summary;
+
+#[derive(Debug, Clone, Copy)]
+enum Event {
+    Append,
+    /// A start with a store that is behind the log.
+    Restart,
+    Truncate,
+    Snapshot,
+    /// The next entry is appended before the snapshot is installed.
+    SlowSnapshot,
+}
+
+/// A member that receives parts of one log, given as the term and the term's ID of each entry.
+struct Follower<'a> {
+    entries: &'a [(u64, u64)],
+    history: TermHistory,
+    applied: usize,
+    last: usize,
+}
+
+impl Follower<'_> {
+    fn position(&self, index: usize) -> Position {
+        Position::new(self.entries[index].0, index as u64)
+    }
+
+    fn append(&mut self, index: usize) {
+        self.history.note_appended(&mut [kv_wal::Entry {
+            position: self.position(index),
+            payload: Bytes::from_static(&[0]),
+        }]);
+        self.last = index;
+    }
+
+    fn install(&mut self, index: usize) {
+        let applied = Some(self.position(self.applied));
+        self.history.note_snapshot(applied, self.position(index)).unwrap();
+        self.applied = index;
+        self.last = self.last.max(index);
+    }
+
+    fn handle(&mut self, event: Event, choice: Index) {
+        let stored = self.applied + choice.index(self.last + 1 - self.applied);
+        let ahead = self.last + choice.index(self.entries.len() - self.last);
+        match event {
+            Event::Append => (self.last + 1..=ahead).for_each(|index| self.append(index)),
+            Event::Restart => {
+                self.history.note_applied(self.position(stored));
+                self.applied = stored;
+            }
+            Event::Truncate => {
+                self.history.note_truncation(Some(self.position(stored))).unwrap();
+                self.last = stored;
+            }
+            Event::Snapshot | Event::SlowSnapshot if ahead <= self.last + 1 => {}
+            Event::Snapshot => self.install(ahead),
+            Event::SlowSnapshot => {
+                self.append(ahead);
+                self.install(ahead - 1);
+            }
+        }
+    }
+}
+
+fn events() -> impl Strategy<Value = Vec<(Event, Index)>> {
+    let all = vec![
+        Event::Append,
+        Event::Restart,
+        Event::Truncate,
+        Event::Snapshot,
+        Event::SlowSnapshot,
+    ];
+    prop::collection::vec((prop::sample::select(all), any::<Index>()), 1..10)
+}
+
+proptest! {
+    #[test]
+    fn an_intact_member_is_never_called_forked(
+        term_increases in prop::collection::vec(0..3u64, 1..400),
+        events in events(),
+        other_end: Index,
+    ) {
+        let mut entries = vec![(0, 0)];
+        for increase in term_increases {
+            let term = entries[entries.len() - 1].0 + increase;
+            entries.push((term, term));
+        }
+        let leader = summary(&entries, entries.len() as u64 - 1);
+        let other_end = other_end.index(entries.len());
+        let other = summary(&entries[..=other_end], other_end as u64);
+
+        let mut follower = Follower { entries: &entries, history: TermHistory::default(), applied: 0, last: 0 };
+        follower.history.restore_from(Some(leader.clone()));
+        follower.append(0);
+
+        for (event, choice) in events {
+            follower.handle(event, choice);
+            let mut own = follower.history.0.state.lock().summary();
+            let (term, _) = entries[follower.last];
+            prop_assert_eq!(own.end(), Some((term, follower.last as u64)));
+            prop_assert!(!own.conflicts_with(&leader) && !leader.lacks_committed(&own));
+
+            own.committed = Some(own.last);
+            prop_assert!(!own.conflicts_with(&other));
+            prop_assert_eq!(own.lacks_committed(&other), follower.last < other_end);
+
+            let forked = [&entries[..follower.last], &[(term + 1, u64::MAX)]].concat();
+            prop_assert!(own.conflicts_with(&summary(&forked, own.last)));
+        }
+    }
+}
