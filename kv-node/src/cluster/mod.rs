@@ -12,6 +12,7 @@
 //! | `leader_transfer` | who should lead |
 //! | `control` | the calls between nodes that do not belong to Raft |
 //! | `fencing` | finds out whether `recover` has replaced this cluster |
+//! | `duplicates` | keeps a copy of a member from displacing it |
 //! | `log_survey` | exchanges log summaries, to detect forks |
 //! | `peer_repair` | fetches the records of damaged blocks from other members |
 //! | `releases`, `versions` | the version of the protocol that all members speak |
@@ -19,6 +20,7 @@
 
 pub(crate) mod bootstrap;
 pub(crate) mod control;
+pub(crate) mod duplicates;
 pub(crate) mod fencing;
 pub(crate) mod leader_transfer;
 pub(crate) mod lease;

@@ -33,6 +33,12 @@ struct Free {
 }
 
 impl Free {
+    fn may_be_last_copy(&self) -> bool {
+        self.identity
+            .as_ref()
+            .is_some_and(|identity| identity.may_be_last_copy || identity.replaced_by.is_some())
+    }
+
     /// The identity, unless the member knows that it was removed.
     fn member(&self) -> Option<&Identity> {
         self.identity.as_ref().filter(|identity| !identity.removed)
@@ -40,7 +46,7 @@ impl Free {
 }
 
 /// Locks a subdirectory for the node with this name and these peer URLs, or creates one. If no member's is free, those of
-/// removed members are emptied.
+/// removed members are emptied, unless they may hold the last copy of some writes.
 ///
 /// # Errors
 /// See [`DirError`].
@@ -71,6 +77,13 @@ pub(crate) fn take(shared: &Path, name: &str, peer_urls: &[String]) -> Result<(P
         let Free { path, dir, .. } = free.swap_remove(index);
         return Ok((path, dir));
     }
+    for kept in free.iter().filter(|it| it.may_be_last_copy()) {
+        tracing::warn!(
+            path = %kept.path.display(),
+            "the directory of a removed member may have the only copy of some writes, and is kept until you delete it"
+        );
+    }
+    free.retain(|it| !it.may_be_last_copy());
     for removed in free.iter().filter(|it| it.identity.is_some()) {
         tracing::info!(path = %removed.path.display(), "emptying the directory of a member that was removed");
         removed.dir.clear()?;
@@ -119,6 +132,8 @@ fn best_member(free: &[Free], name: &str, peer_urls: &[String]) -> Option<usize>
         let last_start = identity.last_start.as_ref();
         // In order of importance. The two names differ until a leader has recorded the new one.
         Reverse([
+            identity.replaced_by.is_none(),
+            !members().any(|(_, other)| is_recovered_from(other, identity)),
             !members().any(|(_, other)| has_seen_removal(other, identity)),
             listed.is_some_and(|member| member.name == name),
             last_start.is_some_and(|last| last.name == name),
@@ -126,6 +141,12 @@ fn best_member(free: &[Free], name: &str, peer_urls: &[String]) -> Option<usize>
         ])
     });
     best.map(|(index, _)| index)
+}
+
+/// Whether `recover` has created the cluster of `successor` in place of that of `member`.
+fn is_recovered_from(successor: &Identity, member: &Identity) -> bool {
+    let mut replaced = successor.predecessors.iter();
+    replaced.any(|cluster| Some(cluster.cluster_id) == member.cluster_id)
 }
 
 /// Whether `observer` was in a cluster with `member`, and no longer lists it. An observer that does not list itself is still catching up.
@@ -149,7 +170,10 @@ fn numbers(shared: &Path) -> io::Result<BTreeSet<u32>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{data_dir::last_start::LastStart, format::types::Member};
+    use crate::{
+        data_dir::{identity::Predecessor, last_start::LastStart},
+        format::types::Member,
+    };
 
     /// Takes a subdirectory for a node that no member knows.
     fn take(shared: &Path) -> Result<(PathBuf, DataDir), DirError> {
@@ -226,6 +250,20 @@ mod tests {
     }
 
     #[test]
+    fn a_recovered_member_comes_first_and_a_fenced_one_last() {
+        let mut members = [member(1, &[1, 2]), member(2, &[1, 2]), member(3, &[3])];
+        members[0].replaced_by = Some(8);
+        members[1].cluster_id = Some(7);
+        members[2].predecessors = vec![Predecessor {
+            cluster_id: 7,
+            survivor_id: 2,
+        }];
+
+        let nodes = [("replica2", "host2"), ("replica1", "host1"), ("a", "a")];
+        assert_eq!(chosen(&members, &nodes), [3, 2, 1]);
+    }
+
+    #[test]
     fn a_member_that_catches_up_is_no_evidence_of_a_removal() {
         let members = [member(3, &[1]), member(2, &[1, 2, 3])];
         assert_eq!(chosen(&members, &[("replica2", "host2")]), [2]);
@@ -270,6 +308,18 @@ mod tests {
         fs::write(shared.path().join("node-4/identity.json"), "{").unwrap();
         assert_eq!(name(&take()), "node-5", "a damaged directory is skipped");
         drop(two);
+    }
+
+    #[test]
+    fn a_possible_last_copy_is_not_emptied() {
+        let shared = tempfile::tempdir().unwrap();
+        let mut identity = Identity::new(1);
+        identity.removed = true;
+        identity.may_be_last_copy = true;
+        take(shared.path()).unwrap().1.save(&identity).unwrap();
+
+        assert_eq!(name(&take(shared.path()).unwrap()), "node-2");
+        assert_eq!(DataDir::peek(&shared.path().join("node-1")), Some(identity));
     }
 
     #[test]

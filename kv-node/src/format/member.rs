@@ -36,13 +36,15 @@ impl Form<Member> for MemberV1 {
             zone,
             advertised_peer_urls,
             former_peer_urls,
+            is_forked,
             later,
         } = member;
         let mut peer_urls = peer_urls.clone();
         if !zone.is_empty() {
             peer_urls.push(format!("{ZONE_SCHEME}{zone}"));
         }
-        let fits = later.is_empty() && advertised_peer_urls.is_empty() && former_peer_urls.is_empty();
+        let fits =
+            later.is_empty() && advertised_peer_urls.is_empty() && former_peer_urls.is_empty() && !is_forked;
         fits.then(|| MemberV1 {
             name: name.clone(),
             peer_urls,

@@ -144,6 +144,7 @@ pub(super) fn show_fork(cluster: &mut Cluster, fork: &Finding) {
     let is_outvoted = |member: &&Member| member.role != "learner" && fork.culprits.contains(&member.id);
     let agreeing = problems::responding(cluster) - cluster.members.iter().filter(is_outvoted).count();
     cluster.summary = match (&fork.culprits[..], &fork.suspects[..]) {
+        ([], []) => "Forked history: the member with the other history does not respond".to_owned(),
         ([], [_]) => "Forked history: this member serves no client".to_owned(),
         ([], _) => format!("Forked history: no side has a majority of the {voters}"),
         _ => format!("Forked history: {agreeing} of {voters} agree"),

@@ -50,6 +50,7 @@ fn seen(id: u64, role: Role, health: MemberHealth) -> MemberReport {
         role,
         health,
         is_stalled: false,
+        is_forked: false,
         for_ms: 34_000,
         next: None,
     }

@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -17,6 +18,8 @@ use crate::{
         peer::network::Network,
         raft::leader::{Leader, LeaderContact},
     },
+    data_dir::identity::DirError,
+    format::types::Member,
     runtime::blocking::block_in_place,
 };
 
@@ -70,10 +73,15 @@ impl Announced {
     /// cluster rejects the node, with the reason. Meanwhile, it follows members that move.
     pub(crate) async fn keep(self) -> Refused {
         let moves = self.membership.clone().follow_moves(self.network.clone());
+        let duplicates = self.membership.duplicates.clone();
+        let peer_logs = self.membership.peer_logs.clone();
+        let bootstrap = self.bootstrap.clone();
+        let checked = Box::pin(duplicates.check_with_peers(&bootstrap, &peer_logs));
         let mut announce = Box::pin(self.announce());
         tokio::select! {
             biased;
             refused = &mut announce => refused,
+            Err(duplicate) = checked => Refused::Never(duplicate.to_string()),
             () = moves => announce.await,
         }
     }
@@ -102,7 +110,10 @@ impl Announced {
                 }
                 Ok(MemberAnswer::Refused(_) | MemberAnswer::Removed) if self.has_rival().await => {}
                 Ok(MemberAnswer::Refused(why)) => return Refused::Never(why),
-                Ok(MemberAnswer::Removed) => return Refused::Removed,
+                Ok(MemberAnswer::Removed) => match self.protect_uncompared_data() {
+                    Ok(()) => return Refused::Removed,
+                    Err(error) => return Refused::Never(format!("it was removed, and {error}")),
+                },
                 Ok(MemberAnswer::OtherCluster(other)) => {
                     if stranger.replace(other) != Some(other) {
                         tracing::error!(
@@ -127,6 +138,21 @@ impl Announced {
     async fn has_rival(&self) -> bool {
         self.survey.round().await;
         self.survey.peers.has_rival()
+    }
+
+    /// Keeps the directory of a member that was removed while it was down, unless the cluster is known to have its writes. The others
+    /// may have been rolled back meanwhile.
+    fn protect_uncompared_data(&self) -> Result<(), DirError> {
+        let peers = &self.survey.peers;
+        if !peers.is_starting() || peers.has_other_copy() {
+            return Ok(());
+        }
+        block_in_place(|| {
+            // A member that has asked to leave has given its data up.
+            self.local
+                .lock()
+                .update(|identity| identity.may_be_last_copy |= !identity.leaving)
+        })
     }
 
     async fn once(&self, round: usize) -> Result<MemberAnswer, NotAnnounced> {
@@ -181,19 +207,33 @@ impl Announced {
         let client = &self.membership.client;
         let answers = discover::ask_each(client, &discovery_urls).await;
         let members = block_in_place(|| self.local.lock().identity().members.clone());
-        for (_, hello) in answers {
-            let id = hello.seen.node_id;
-            if id == self.request.node_id {
-                continue;
-            }
-            let said = hello.seen.member;
-            let member = members
-                .get(&id)
-                .map_or(said.clone(), |listed| listed.announced(said));
-            // A member that is moving does not know at which of its addresses it can be reached.
-            if hello.seen.cluster_id == Some(self.request.cluster_id) && !member.is_moving() {
-                self.network.found(id, member.peer_urls);
-            }
+        let of_cluster = answers.into_iter().map(|(_, hello)| hello.seen).filter(|seen| {
+            seen.cluster_id == Some(self.request.cluster_id) && seen.node_id != self.request.node_id
+        });
+        let updates =
+            of_cluster.map(|seen| self.note_address(seen.node_id, members.get(&seen.node_id), seen.member));
+        join_all(updates).await;
+    }
+
+    /// Directs the calls for a member to the address that it has announced, unless it still responds at the listed one.
+    async fn note_address(&self, id: u64, listed: Option<&Member>, said: Member) {
+        let member = listed.map_or(said.clone(), |listed| listed.announced(said));
+        // A member that is moving does not know at which of its addresses it can be reached.
+        if member.is_moving() {
+            return;
+        }
+
+        if let Some(listed) = listed.filter(|listed| listed.address() != member.address())
+            && self
+                .membership
+                .duplicates
+                .listed_process(id, listed)
+                .await
+                .is_some()
+        {
+            self.network.found(id, listed.addresses().to_vec());
+        } else {
+            self.network.found(id, member.peer_urls);
         }
     }
 

@@ -13,6 +13,7 @@
 //! - Learners that joined through `--join` become voters while there is room, keeping the number of voters odd,
 //!   starting with the zones that have the fewest voters.
 //! - Members that a client added and that were never started are left alone.
+//! - A member that may have the last copy of some writes stays, until an operator has started a node with its name on a new directory.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -87,6 +88,9 @@ pub(crate) enum Kept {
     /// Silent members are never removed.
     #[error("--reap-after is 0")]
     ReapingIsOff,
+    /// See [`Peer::may_be_last_copy`].
+    #[error("its data differs from the cluster's, and may be the only copy of some writes")]
+    MayBeLastCopy,
 }
 
 impl Roster {
@@ -126,6 +130,9 @@ impl Roster {
     /// The reason if it is kept.
     pub(crate) fn action_for_failed(&self, id: u64) -> Result<Action, Kept> {
         let peer = &self.peers[&id];
+        if peer.may_be_last_copy && !self.has_returned(id) {
+            return Err(Kept::MayBeLastCopy);
+        }
         if self.due_after(id).is_none() {
             return Err(Kept::ReapingIsOff);
         }
@@ -154,9 +161,12 @@ impl Roster {
     /// The change by which a member can leave.
     ///
     /// # Errors
-    /// If it is not a member, if too few voters would remain, or if too few of them work.
+    /// If it is not a member, if its data may be the last copy, if too few voters would remain, or if too few of them work.
     pub(crate) fn leave(&self, id: u64) -> Result<Action, Refusal> {
         let peer = self.peers.get(&id).ok_or(Refusal::NotFound)?;
+        if peer.may_be_last_copy {
+            return Err(Refusal::Unhealthy);
+        }
         if !peer.votes {
             return Ok(Action::Remove { id });
         }
@@ -230,6 +240,10 @@ impl Roster {
         let promoted = self.voters().filter(|(_, voter)| !peer.votes && voter.works());
         let mut successors = self.ready(MemberRole::Joined);
         successors.extend(promoted.map(|(other, _)| other));
+        if peer.may_be_last_copy {
+            // A new container can get the address of a member whose directory still exists.
+            successors.retain(|other| self.peers[other].member.name == peer.member.name);
+        }
         !peer.answers
             && successors
                 .into_iter()

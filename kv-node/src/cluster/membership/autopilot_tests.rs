@@ -43,6 +43,7 @@ fn roster(words: &str) -> Roster {
             member,
             votes: matches!(kind, 'v' | 'V'),
             answers: silent_for.is_none() && kind != 'p',
+            may_be_last_copy: false,
             is_in_sync: kind != 'b' && stalled_for.is_none(),
             stalled_for: stalled_for.filter(|_| kind != 'p'),
             same_for: silent_for.unwrap_or_default(),
@@ -136,6 +137,22 @@ fn a_silent_member_is_removed_after_exactly_the_configured_time() {
         roster.peers.get_mut(&3).unwrap().same_for = silent_for;
         assert_eq!(roster.decide(), expected, "{silent_for:?}");
     }
+}
+
+#[test]
+fn a_last_copy_stays_until_a_node_with_its_name_has_joined() {
+    for members in ["v v v! l", "v v v# l", "v v v! v", "v v l! v", "v v v! l=2"] {
+        let mut roster = roster(members);
+        roster.peers.get_mut(&2).unwrap().may_be_last_copy = true;
+        assert_eq!(roster.decide(), None, "{members}");
+        assert_eq!(roster.action_for_failed(2), Err(Kept::MayBeLastCopy));
+        assert_eq!(roster.leave(2), Err(Refusal::Unhealthy));
+    }
+
+    let mut roster = roster("v v v? l");
+    roster.peers.get_mut(&2).unwrap().may_be_last_copy = true;
+    roster.peers.get_mut(&3).unwrap().member.name = "n2".to_owned();
+    assert_eq!(roster.decide(), Some(Action::Replace { id: 2, by: 3 }));
 }
 
 #[test]

@@ -13,13 +13,17 @@
 //! | `pilot` | carries out the decisions of `autopilot` |
 //! | `report`, `reporting` | a report on the members and autopilot's decisions for operators |
 //! | `announce` | registers this node with the cluster, and detects when it was removed |
+//! | `incumbents` | keeps a node from taking the ID or the name of a member that still responds |
+//! | `forked` | records which members have a forked history |
 //! | `moves` | follows members to the addresses that clients have given them |
 //! | `member_cache` | keeps the member list for the network and on disk |
 
 mod announce;
 pub(crate) mod autopilot;
 pub(crate) mod changes;
+mod forked;
 mod health;
+mod incumbents;
 pub(crate) mod member_cache;
 mod moves;
 mod pilot;
@@ -34,6 +38,8 @@ use std::{
 };
 
 use futures::future::BoxFuture;
+use kv_core::AlarmKind;
+use kv_store::Store;
 use openraft::{
     ChangeMembers, Instant as _, RaftMetrics, ReadPolicy,
     async_runtime::watch::WatchReceiver,
@@ -46,12 +52,15 @@ use tokio::{
 };
 
 use super::control::{ChangeAnswer, ControlClient, MemberAnswer, MemberRequest, Members, Speaks};
+use super::duplicates::DuplicateCheck;
 use crate::{
     consensus::health::limits,
+    consensus::peer::network::Network,
     consensus::raft::roles::Roles,
     consensus::raft::{
         Raft,
         closing::unless_closed,
+        forks::PeerLogs,
         leader::{Leader, Leadership},
     },
     format::types::{LogId, Member, TypeConfig},
@@ -79,6 +88,10 @@ pub struct Membership {
     raft: Raft,
     leadership: Leadership,
     client: ControlClient,
+    network: Network,
+    duplicates: DuplicateCheck,
+    peer_logs: PeerLogs,
+    store: Store,
     learners_max: usize,
     policy: Policy,
     unix_time: UnixClock,
@@ -90,6 +103,15 @@ pub struct Membership {
     change_due: Arc<Notify>,
     /// Wakes the task that checks whether this node is still a member.
     recheck_membership: Arc<Notify>,
+}
+
+/// Where the leader learns what Raft does not know about the members.
+pub(crate) struct MemberSources {
+    pub network: Network,
+    pub duplicates: DuplicateCheck,
+    pub peer_logs: PeerLogs,
+    /// Contains the alarms.
+    pub store: Store,
 }
 
 /// Why a membership change did not succeed.
@@ -114,7 +136,7 @@ impl Membership {
         cluster_id: u64,
         raft: Raft,
         leadership: Leadership,
-        client: ControlClient,
+        sources: MemberSources,
         learners_max: usize,
         policy: Policy,
         unix_time: UnixClock,
@@ -124,7 +146,11 @@ impl Membership {
             cluster_id,
             raft,
             leadership,
-            client,
+            client: sources.duplicates.client.clone(),
+            network: sources.network,
+            duplicates: sources.duplicates,
+            peer_logs: sources.peer_logs,
+            store: sources.store,
             learners_max,
             policy,
             unix_time,
@@ -172,9 +198,17 @@ impl Membership {
         {
             return MemberAnswer::Refused(why);
         }
+        let checked = self.member(request.node_id);
+        if let Some(answer) = self.objection_to(&request).await {
+            return answer;
+        }
         let Some(_permit) = self.begin().await else {
             return MemberAnswer::Leader(None);
         };
+        // Another process may have announced itself as this member in the meantime.
+        if self.member(request.node_id) != checked {
+            return MemberAnswer::Leader(None);
+        }
         let MemberRequest {
             node_id,
             mut member,
@@ -190,6 +224,7 @@ impl Membership {
             }
             Some(known) => {
                 member.role = known.role;
+                member.is_forked = known.is_forked;
                 let member = known.announced(member);
                 if known == member {
                     return MemberAnswer::Done;
@@ -222,7 +257,10 @@ impl Membership {
         };
         let deadline = Instant::now() + NAME_CONFLICT_TIMEOUT.max(2 * self.answered_within());
         loop {
-            let (id, member) = taken()?;
+            let (id, member) = match taken() {
+                Some(taken) => taken,
+                None => self.running_namesake(request).await?,
+            };
             if Instant::now() >= deadline {
                 return Some(format!(
                     "member {name:?} ({id:x}) is alive at {urls}: give this node its own --name and \
@@ -349,6 +387,10 @@ impl Membership {
 
     /// The members as this leader sees them.
     fn roster(&self) -> Roster {
+        let differing: BTreeSet<u64> = self.store.with_state(|state| {
+            let corrupt = state.alarms().filter(|alarm| alarm.kind == AlarmKind::Corrupt);
+            corrupt.map(|alarm| alarm.member_id).collect()
+        });
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let last = metrics.last_log_index.unwrap_or(0);
@@ -372,6 +414,7 @@ impl Membership {
                 member: member.clone(),
                 votes: voters.contains(id),
                 answers,
+                may_be_last_copy: member.is_forked || differing.contains(id),
                 is_in_sync: is_own || keeps_up,
                 stalled_for: stalled_for.filter(|_| answers && !is_own && !keeps_up),
                 same_for: same_for.map_or(Duration::ZERO, |(_, same_for)| same_for),

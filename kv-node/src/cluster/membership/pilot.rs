@@ -81,8 +81,11 @@ impl Membership {
     /// Must be called at each tick. `sends_snapshot` is whether a transfer has made progress since the last one.
     pub(crate) fn tick(&self, sends_snapshot: bool) {
         self.record_progress(sends_snapshot);
-        if self.leadership.current() == Leader::Here && (self.is_joint() || self.roster().decide().is_some())
-        {
+        if self.leadership.current() != Leader::Here {
+            return;
+        }
+        let roster = self.roster();
+        if self.is_joint() || self.fork_update(&roster).is_some() || roster.decide().is_some() {
             self.change_due.notify_waiters();
         }
     }
@@ -112,7 +115,11 @@ impl Membership {
             return Ok(());
         };
         // Decide again, because the members may have changed while waiting for the permit.
-        match self.roster().decide() {
+        let roster = self.roster();
+        if let Some((id, member)) = self.fork_update(&roster) {
+            return self.record_fork(id, member).await;
+        }
+        match roster.decide() {
             Some(action) => self.carry_out(action).await,
             None => Ok(()),
         }

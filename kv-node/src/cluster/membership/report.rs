@@ -60,6 +60,9 @@ pub struct MemberReport {
     /// is `catching_up`: see [`Report::with_stalls`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_stalled: bool,
+    /// Whether the member's history was found to have forked.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_forked: bool,
     /// For how many milliseconds the member has been responding, silent or stalled, as seen by this leader.
     pub for_ms: u64,
     /// What autopilot will do with the member if nothing changes.

@@ -171,6 +171,7 @@ impl Membership {
                 Roster::state(peer)
             },
             is_stalled: peer.stalled_for.is_some(),
+            is_forked: peer.member.is_forked,
             for_ms: millis(peer.stalled_for.unwrap_or(peer.same_for)),
             next: roster.next(*id),
         };

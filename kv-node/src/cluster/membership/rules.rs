@@ -102,6 +102,8 @@ pub(crate) struct Peer {
     pub votes: bool,
     /// Whether the member has responded to the leader recently. Always `true` for the leader itself.
     pub answers: bool,
+    /// Whether the member's data is known to differ from the leader's: its history has forked, or it has the alarm CORRUPT.
+    pub may_be_last_copy: bool,
     /// Whether the member's log has (nearly) caught up with the leader's.
     pub is_in_sync: bool,
     /// For how long the member has stored nothing, if it responds, lacks entries, and that has lasted too long.

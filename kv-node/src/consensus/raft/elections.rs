@@ -272,7 +272,7 @@ pub(crate) async fn run(
             (view(&metrics, heard.signs(), campaign_delay()), metrics.vote)
         };
         let Some(mut view) = view else { continue };
-        view.may_campaign = peer_logs.may_campaign();
+        view.may_campaign = peer_logs.may_campaign() && (view.is_alone || !peer_logs.may_be_duplicate());
         let stopped = match timer.decide(started.elapsed(), &view, rand::random()) {
             ElectionAction::Wait => continue,
             ElectionAction::GiveUp => {

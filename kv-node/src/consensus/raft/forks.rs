@@ -66,6 +66,7 @@ struct State {
     reports: BTreeMap<String, (LogReport, Instant)>,
     /// When the node began to take part in elections; `None` once it has caught up.
     starting_since: Option<Instant>,
+    may_be_duplicate: bool,
 }
 
 impl PeerLogs {
@@ -74,6 +75,7 @@ impl PeerLogs {
         let state = State {
             reports: BTreeMap::new(),
             starting_since: Some(Instant::now()),
+            may_be_duplicate: false,
         };
         PeerLogs {
             history,
@@ -127,6 +129,25 @@ impl PeerLogs {
 
     pub(crate) fn is_starting(&self) -> bool {
         self.state.lock().starting_since.is_some()
+    }
+
+    /// Whether this node has a new address, and the member may still run at the old one. See `cluster::duplicates`.
+    pub(crate) fn may_be_duplicate(&self) -> bool {
+        let state = self.state.lock();
+        state.may_be_duplicate && state.starting_since.is_some()
+    }
+
+    pub(crate) fn set_may_be_duplicate(&self, may_be_duplicate: bool) {
+        self.state.lock().may_be_duplicate = may_be_duplicate;
+    }
+
+    /// Whether another member is known to have all committed entries of this one.
+    pub(crate) fn has_other_copy(&self) -> bool {
+        let own = self.history.summary().unwrap_or_default();
+        let reports = self.reports().into_iter().filter(|report| !report.is_outvoted);
+        reports
+            .filter_map(|report| report.log)
+            .any(|log| log.has_committed(&own))
     }
 
     /// Whether this node has only just started, and waits for any member that may be ahead of a candidate.

@@ -44,6 +44,9 @@ pub struct Member {
     /// Where its node ran when a client replaced its peer URLs, until the node has been found at the new ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former_peer_urls: Vec<String>,
+    /// Whether a leader has found that its history has forked from the cluster's.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_forked: bool,
     /// Fields of later releases, preserved unchanged.
     #[serde(flatten)]
     pub later: BTreeMap<String, serde_json::Value>,

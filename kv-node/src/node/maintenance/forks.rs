@@ -12,7 +12,7 @@ use crate::{
     consensus::raft::{forks::LogReport, term_history::TermHistory},
     format::types::LogSummary,
     node::Node,
-    runtime::blocking::spawn_blocking,
+    runtime::blocking::{block_in_place, spawn_blocking},
 };
 
 /// Returns when the node has to restart.
@@ -21,7 +21,9 @@ pub(crate) async fn run(node: Node, survey: LogSurvey, heartbeat: Duration) {
     let history = peers.history();
     let election = node.inner.leadership.election();
     let mut asked_at = Instant::now();
+    let mut is_marked = block_in_place(|| survey.local.lock().identity().may_be_last_copy);
     loop {
+        update_mark(&survey, &mut is_marked);
         if !peers.is_starting() && peers.conflicting().is_empty() {
             history.conflict_noted().await;
         }
@@ -37,12 +39,33 @@ pub(crate) async fn run(node: Node, survey: LogSurvey, heartbeat: Duration) {
         asked_at = Instant::now();
         survey.round().await;
         peers.judge(&node.log_report().voters, is_led(&node));
+        update_mark(&survey, &mut is_marked);
         if history.is_outvoted() && !peers.is_starting() {
             // A restart ends all watches and streams, and the node then admits no client until it has caught up with a leader.
             let why = "the history of this member has forked from that of the cluster";
             node.inner.restart.get_or_init(|| why.to_owned());
             return;
         }
+    }
+}
+
+/// Marks the directory of an outvoted node as a possible last copy, until the node has caught up with a leader again. The other side may
+/// be unreachable when the directory is about to be discarded.
+fn update_mark(survey: &LogSurvey, is_marked: &mut bool) {
+    let peers = &survey.peers;
+    let needs_mark = peers.history().is_outvoted() || (*is_marked && peers.is_starting());
+    if needs_mark == *is_marked {
+        return;
+    }
+
+    match block_in_place(|| {
+        survey
+            .local
+            .lock()
+            .update(|identity| identity.may_be_last_copy = needs_mark)
+    }) {
+        Ok(()) => *is_marked = needs_mark,
+        Err(error) => tracing::warn!(%error, "cannot record whether the history has forked"),
     }
 }
 

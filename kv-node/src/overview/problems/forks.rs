@@ -80,7 +80,10 @@ fn conflict(one: Reporter<'_>, other: Reporter<'_>) -> bool {
 
 pub(super) fn find(case: &Case<'_>) -> Option<Finding> {
     planted!("fork-unreported" => return None);
-    forked(case).or_else(|| outvoted(case)).or_else(|| withheld(case))
+    forked(case)
+        .or_else(|| outvoted(case))
+        .or_else(|| withheld(case))
+        .or_else(|| absent(case))
 }
 
 fn forked(case: &Case<'_>) -> Option<Finding> {
@@ -160,6 +163,21 @@ fn outvoted(case: &Case<'_>) -> Option<Finding> {
     Some(Finding::error(Code::HistoryForked, text, fix).suspects([own.id]))
 }
 
+/// Reports members that are down, and whose fork the leader has recorded earlier.
+fn absent(case: &Case<'_>) -> Option<Finding> {
+    let mut recorded = case.seen.iter().filter(|seen| seen.is_forked);
+    let member = recorded.find(|seen| !case.evidence.contains_key(&*seen.id))?;
+    let text = format!(
+        "{} does not respond, and its history had forked from that of the cluster. It may have the only copy of some writes.",
+        member.name
+    );
+    let fix = format!(
+        "Start it to see both sides. To continue without it, keep its data directory, and run `quorate member remove {}`. {PROCEDURE}",
+        member.id
+    );
+    Some(Finding::error(Code::HistoryForked, text, fix))
+}
+
 /// How to replace the members of one side while the other side has a quorum.
 fn replacement(case: &Case<'_>, side: &Side<'_>) -> String {
     let steps = |it: &Reporter<'_>| {
@@ -214,12 +232,12 @@ fn recovery(case: &Case<'_>, side: &Side<'_>) -> String {
 }
 
 /// How to copy the keys that the abandoned side has written since the fork. The backup is made from the files, because nobody can log in
-/// to a member without a leader.
+/// to a member without a leader. It has no authentication, because the spare node cannot verify client certificates.
 fn copying(common: Option<i64>) -> String {
     let changed = common.map(|at| format!(" --min-mod-rev {}", at + 1));
     format!(
-        "To copy keys from the other side afterwards: run `quorate salvage OLD_DIR --to fork.db`, restore that on a spare node, and run \
-         `quorate get '' --prefix{} -w json --endpoints SPARE > fork.json` and `quorate import fork.json`. This overwrites keys that \
+        "To copy keys from the other side afterwards: run `quorate salvage OLD_DIR --to fork.db --without-auth`, restore that on a spare node, and run \
+         `quorate get '' --prefix{} -w json --endpoints http://SPARE > fork.json` and `quorate import fork.json`. This overwrites keys that \
          both sides have, and deletes none.",
         changed.unwrap_or_default()
     )

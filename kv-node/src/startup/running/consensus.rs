@@ -18,7 +18,7 @@ use crate::{
         control::ControlClient,
         leader_transfer::LeaderTransfer,
         lease::{keeper::Keeper, renew::Renewer, route::Route},
-        membership::Membership,
+        membership::{MemberSources, Membership},
         releases::Releases,
     },
     consensus::{
@@ -137,13 +137,21 @@ impl Running {
         let priority = self.settings.leader_priority;
         let (heartbeat, _) = self.settings.timing();
         let leader_transfer = LeaderTransfer::new(ids.cluster_id, &raft, &network, heartbeat, priority);
-        let leases = Route::new(ids.cluster_id, keeper, network, timeout);
+        let leases = Route::new(ids.cluster_id, keeper, network.clone(), timeout);
         let renewer = Renewer::start(leases.clone(), proposer.clone());
+        let duplicates = self.duplicate_check(&client);
+        peer_logs.set_may_be_duplicate(duplicates.has_new_address());
+        let sources = MemberSources {
+            network,
+            duplicates,
+            peer_logs: peer_logs.clone(),
+            store: store.clone(),
+        };
         let membership = Membership::new(
             ids.cluster_id,
             raft.clone(),
             leadership.clone(),
-            client,
+            sources,
             self.settings.max_learners,
             self.settings.autopilot,
             unix_time,

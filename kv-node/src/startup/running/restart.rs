@@ -8,12 +8,21 @@ use crate::{
     cluster::{
         bootstrap::{Bootstrap, BootstrapError, discover},
         control::{ControlClient, Hello},
+        duplicates::DuplicateCheck,
         fencing, log_survey,
     },
     data_dir::identity::Identity,
 };
 
 impl Running {
+    pub(super) fn duplicate_check(&self, client: &ControlClient) -> DuplicateCheck {
+        DuplicateCheck {
+            client: client.clone(),
+            local: self.local.clone(),
+            election: self.settings.timing().1,
+        }
+    }
+
     /// Asks who runs at the addresses of the members and at those in the flags. Ignores those that do not respond.
     ///
     /// # Errors
@@ -22,9 +31,11 @@ impl Running {
         let own = self.local.lock().identity().clone();
         let (_, election) = self.settings.timing();
         let urls = self.settings.bootstrap.discovery_urls().await;
-        let (listed, mut responses) = tokio::join!(
+        let duplicates = self.duplicate_check(client);
+        let (listed, mut responses, is_unique) = tokio::join!(
             discover::ask_each(client, &urls),
             fencing::ask_members(client, &own, |_| true, election),
+            duplicates.check_stored_address(),
         );
 
         // Unlike a static list, discovery says where the members are now. Recreated containers have no other link.
@@ -35,6 +46,7 @@ impl Running {
             return Err(fence(&self.local, successor));
         }
 
+        is_unique?;
         for (url, hello) in &listed {
             self.check_listed_peer(client, &own, url, hello).await?;
         }

@@ -133,6 +133,9 @@ impl Running {
     /// Gives up this member's ID and data if autopilot can replace it, so that the next start joins as a new member. With a
     /// static list, that is up to the operator, as in etcd. Without a quorum of the others, even old data may be needed.
     pub(super) async fn give_up_membership(&self, env: &Env) -> Result<bool, RunError> {
+        if self.local.lock().identity().may_be_last_copy {
+            return Ok(false);
+        }
         let joins = !matches!(self.settings.bootstrap, Bootstrap::Static { .. });
         let within = self.settings.timing().1 * QUORUM_WITHIN_ELECTIONS;
         if !joins || self.others().is_empty() || timeout(within, self.others_have_quorum(env)).await.is_err()

@@ -114,6 +114,7 @@ impl Running {
         let calls = corruption::add_to(calls, cluster_id, inner.store.clone(), &self.history);
         let calls = rolled_back::add_to(calls, cluster_id, &deps.network);
         let calls = self.watch_for_forks(node, &deps.survey, calls);
+        let calls = self.duplicate_check(&deps.client).add_to(calls, &self.history);
         let calls = inner.leases.add_to(calls);
         let calls = inner.leader_transfer.add_to(calls);
         let calls = self.repair_server.add_to(calls, &self.history);
@@ -179,7 +180,7 @@ impl Running {
                     // If this node had asked to leave, and stopped before the response arrived, it has left.
                     local.lock().update(|identity| {
                         identity.removed = true;
-                        identity.left = identity.leaving;
+                        identity.left = identity.leaving && !identity.may_be_last_copy;
                     })
                 })
             {

@@ -32,7 +32,14 @@ impl Running {
     /// Leaves the cluster for good and returns `true`. If that would break the quorum or `--min-voters`, or fails,
     /// the node stays a member.
     pub async fn leave(&self, node: &Node) -> bool {
-        if node.inner.peer_logs.has_rival() || self.history.is_outvoted() {
+        if node.inner.peer_logs.may_be_duplicate() {
+            tracing::warn!(
+                "stopping without leaving the cluster: this member may still run at its former address"
+            );
+            return false;
+        }
+        let may_be_last_copy = block_in_place(|| self.local.lock().identity().may_be_last_copy);
+        if may_be_last_copy || node.inner.peer_logs.has_rival() || self.history.is_outvoted() {
             tracing::warn!(
                 "stopping without leaving the cluster: its history has forked, and leaving would discard this member's data"
             );

@@ -1,0 +1,198 @@
+//! Keeps a second process with a member's identity, such as a restored copy of its disk, from displacing the member.
+//!
+//! A copy at another address looks exactly like a member that has moved. The only difference is that the member still responds at its
+//! listed address, so that is checked in three places:
+//!
+//! - A starting node asks the address that its own disk lists.
+//! - It then has the other members ask the address that they list, because its disk may be outdated, or its network incomplete. If its
+//!   address is new, it neither campaigns nor leaves until one of them has done so. Nobody asks for its vote at an unlisted address.
+//! - The leader asks before it changes a member's name or addresses, see [`super::membership`].
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use futures::{StreamExt, stream::FuturesUnordered};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+
+use super::{
+    bootstrap::{Bootstrap, BootstrapError},
+    control::{Calls, ControlClient, ControlError, Hello, Local, WithLog, for_another_member},
+    log_survey::fetch_summary,
+};
+use crate::{
+    consensus::raft::{forks::PeerLogs, term_history::TermHistory},
+    format::types::Member,
+    runtime::blocking::block_in_place,
+};
+
+/// The control call that asks which process responds at the listed address of a member.
+const CALL: &str = "listed-process";
+
+#[derive(Serialize, Deserialize)]
+struct Question {
+    cluster_id: Option<u64>,
+    node_id: u64,
+}
+
+/// A process that has responded as a member.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Process {
+    pub url: String,
+    pub hello: Hello,
+}
+
+impl Process {
+    /// The error for any other process with the same identity.
+    pub(crate) fn into_refusal(self) -> BootstrapError {
+        BootstrapError::RunsElsewhere {
+            url: self.url,
+            name: self.hello.seen.member.name,
+        }
+    }
+}
+
+/// Finds out which process runs as a member.
+#[derive(Clone)]
+pub(crate) struct DuplicateCheck {
+    pub client: ControlClient,
+    pub local: Arc<Mutex<Local>>,
+    pub election: Duration,
+}
+
+impl DuplicateCheck {
+    pub(crate) fn own_hello(&self) -> Hello {
+        block_in_place(|| self.local.lock().hello())
+    }
+
+    /// The process that responds as this member at a URL. Another node may have the address now, as when containers swap theirs.
+    pub(crate) async fn process_at(&self, url: &str, id: u64) -> Option<Process> {
+        let hello = self.client.hello(url).await.ok()?;
+        let is_member = hello.seen.node_id == id && hello.seen.cluster_id == self.own_hello().seen.cluster_id;
+        is_member.then(|| Process {
+            url: url.to_owned(),
+            hello,
+        })
+    }
+
+    /// The process at the listed address of a member. The wait is short, because an abandoned address often drops all packets.
+    pub(crate) async fn listed_process(&self, id: u64, listed: &Member) -> Option<Process> {
+        planted!("copy-displaces-member" => return None);
+        let process = timeout(self.election / 2, self.process_at(listed.address()?, id))
+            .await
+            .ok()??;
+        let is_own = process.hello.instance == self.own_hello().instance;
+        (is_own || !self.has_other_lineage(&process.url).await).then_some(process)
+    }
+
+    /// Whether a node merely has the same IDs, which a static list gives to the wiped machine from which a member has moved away.
+    async fn has_other_lineage(&self, url: &str) -> bool {
+        let own = block_in_place(|| self.local.lock().identity().clone());
+        let Some(lineage) = own.terms.and_then(|terms| terms.lineage) else {
+            return false;
+        };
+        let theirs = fetch_summary(
+            &self.client,
+            own.cluster_id.unwrap_or_default(),
+            url,
+            self.election,
+        )
+        .await;
+        theirs.is_some_and(|theirs| theirs.lineage != Some(lineage))
+    }
+
+    /// Checks the address that this node's own disk lists for it.
+    ///
+    /// # Errors
+    /// If another process runs there as this member.
+    pub(crate) async fn check_stored_address(&self) -> Result<(), BootstrapError> {
+        let own = self.own_hello();
+        let Some(listed) = own.members.get(&own.seen.node_id) else {
+            return Ok(());
+        };
+        match self.listed_process(own.seen.node_id, listed).await {
+            // The copy of a single node has no peers to mislead, and may be started to inspect its data.
+            Some(other) if other.hello.instance != own.instance && other.hello.members.len() > 1 => {
+                Err(other.into_refusal())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether this node advertises other peer URLs than its disk lists.
+    pub(crate) fn has_new_address(&self) -> bool {
+        planted!("copy-displaces-member" => return false);
+        let own = self.own_hello();
+        let listed = own.members.get(&own.seen.node_id);
+        listed.is_some_and(|listed| !listed.shares_url(&own.seen.member.peer_urls))
+    }
+
+    /// Asks the other members until one has checked this member's listed address, or this node has caught up.
+    ///
+    /// # Errors
+    /// If another process runs there as this member.
+    pub(crate) async fn check_with_peers(
+        &self,
+        bootstrap: &Bootstrap,
+        peer_logs: &PeerLogs,
+    ) -> Result<(), BootstrapError> {
+        if !peer_logs.may_be_duplicate() {
+            // After an ordinary restart, the leader makes contact first.
+            sleep(self.election).await;
+        }
+        while peer_logs.is_starting() && !self.ask_peers(bootstrap, peer_logs.history()).await? {
+            sleep(self.election / 4).await;
+        }
+        peer_logs.set_may_be_duplicate(false);
+        Ok(())
+    }
+
+    /// Returns whether any other member has responded.
+    async fn ask_peers(&self, bootstrap: &Bootstrap, history: &TermHistory) -> Result<bool, BootstrapError> {
+        let own = self.own_hello();
+        let question = Question {
+            cluster_id: own.seen.cluster_id,
+            node_id: own.seen.node_id,
+        };
+        let question = WithLog::of(history, question);
+        let mut urls = BTreeSet::from_iter(bootstrap.discovery_urls().await);
+        for member in own.members.into_values() {
+            urls.extend(member.peer_urls);
+            urls.extend(member.former_peer_urls);
+        }
+
+        let calls = urls.iter().map(|url| {
+            self.client
+                .call::<Option<Process>>(url, CALL, &question, self.election)
+        });
+        let mut answers: FuturesUnordered<_> = calls.collect();
+        while let Some(answer) = answers.next().await {
+            match answer {
+                Ok(Some(other)) if other.hello.instance != own.instance => return Err(other.into_refusal()),
+                // A member must be able to move while the others run an earlier release.
+                Ok(_) | Err(ControlError::Unsupported { .. }) => return Ok(true),
+                Err(error) => tracing::debug!(%error, "a peer has not checked this member's address"),
+            }
+        }
+        Ok(false)
+    }
+
+    /// Adds the call with which other members ask this one.
+    pub(crate) fn add_to(&self, calls: Calls, history: &TermHistory) -> Calls {
+        calls.within_history(CALL, history, self, |check, asked: Question| async move {
+            let own = check.own_hello();
+            if asked.cluster_id != own.seen.cluster_id || asked.node_id == own.seen.node_id {
+                return Err(for_another_member());
+            }
+            // Without client URLs, the entry comes from flags, and not from a member that has run in this cluster.
+            let listed = own
+                .members
+                .get(&asked.node_id)
+                .filter(|listed| !listed.client_urls.is_empty());
+            Ok(match listed {
+                Some(listed) => check.listed_process(asked.node_id, listed).await,
+                None => None,
+            })
+        })
+    }
+}
