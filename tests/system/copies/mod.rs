@@ -3,6 +3,7 @@
 mod archive;
 mod disasters;
 mod standby;
+mod standby_safety;
 mod throttling;
 
 use std::{path::Path, time::Duration};

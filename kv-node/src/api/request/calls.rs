@@ -232,6 +232,24 @@ impl Api {
         })
     }
 
+    /// Fails if a new watch would stay silent, because another cluster has taken over and this one does not follow it.
+    pub(in crate::api) fn require_not_retired(&self) -> Result<(), ApiError> {
+        if self.0.node.is_retired() {
+            Err(ApiError::not_promoted())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Resolves once [`Api::require_not_retired`] fails. That ends even the watches that accept stale data.
+    pub(in crate::api) fn retired(&self) -> BoxFuture<'static, ApiError> {
+        let node = self.0.node.clone();
+        Box::pin(async move {
+            node.retired().await;
+            ApiError::not_promoted()
+        })
+    }
+
     /// Limits for commands and transactions.
     pub(in crate::api) fn core_limits(&self) -> &kv_core::Limits {
         &self.0.core_limits

@@ -4,7 +4,7 @@
 //! sends it back as `Last-Event-ID` continues exactly there, on any node. An idle watch gets IDs without data, so that
 //! compactions do not overtake it, and a last one before the server ends it.
 
-use std::{convert::Infallible, future::pending, iter, sync::Arc, time::Duration};
+use std::{convert::Infallible, iter, sync::Arc, time::Duration};
 
 use axum::response::{
     IntoResponse, Response,
@@ -56,6 +56,7 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
     };
     let consistency = query.consistency(&head.headers)?;
     session.wait_until_readable(consistency).await?;
+    session.require_not_retired()?;
     session.allow(Request::Read(interest.range())).await?;
     // A watch that waits for a future revision has been given such an ID.
     if let Some(next) = resumed.filter(|next| Some(next.main) != query.rev) {
@@ -86,7 +87,7 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
         with_prev: query.prev,
         cut_off: match consistency {
             Consistency::Linearizable => session.misses_changes(Duration::ZERO),
-            Consistency::Serializable => Box::pin(pending()),
+            Consistency::Serializable => session.retired(),
         },
         has_ended: false,
     };

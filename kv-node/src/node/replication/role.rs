@@ -38,6 +38,21 @@ impl Node {
         self.until_source(is_fenced).await;
     }
 
+    /// Whether this cluster was the primary, and does not follow its successor. Its watches would never see another write.
+    pub(crate) fn is_retired(&self) -> bool {
+        self.is_retired_with(*self.inner.source.borrow())
+    }
+
+    /// Resolves once [`Node::is_retired`].
+    pub(crate) async fn retired(&self) {
+        self.until_source(|source| self.is_retired_with(source)).await;
+    }
+
+    fn is_retired_with(&self, source: Option<Source>) -> bool {
+        let cannot_follow = |source: Source| source.awaits_successor() || source.has_diverged();
+        is_fenced(source) && (!self.inner.is_to_follow || source.is_some_and(cannot_follow))
+    }
+
     /// Resolves once the cluster's replication source satisfies `condition`.
     pub(super) async fn until_source(&self, condition: impl Fn(Option<Source>) -> bool) {
         let mut source = self.inner.source.clone();

@@ -96,7 +96,7 @@ impl Service<http::Request<Body>> for WatchEndpoint {
 /// is lost. As in etcd, it continues after the last request until it is dropped.
 ///
 /// # Errors
-/// If there are too many streams, or if a leader is needed and there is none.
+/// If there are too many streams, if another cluster has taken over, or if a leader is needed and there is none.
 async fn serve(
     session: Session,
     requests: impl Stream<Item = Result<WatchRequest, Status>> + Send + Unpin + 'static,
@@ -112,6 +112,7 @@ async fn serve(
         ReadBarrierError::NoLeader => ReadBarrierError::TimedOut,
         error => error,
     })?;
+    session.require_not_retired()?;
     let feed = session.node().hub().feed();
     let feed = feed.ok_or(ReadBarrierError::TooManyRequests)?;
     let served = WatchStream::new(session, requests, feed, needs_leader);

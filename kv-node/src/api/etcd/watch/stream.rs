@@ -10,7 +10,10 @@ use std::{
     time::Instant,
 };
 
-use futures::{FutureExt, Stream, StreamExt, future::BoxFuture};
+use futures::{
+    FutureExt, Stream, StreamExt,
+    future::{BoxFuture, select},
+};
 use kv_core::KeyRange;
 use kv_proto::{
     Method,
@@ -141,7 +144,8 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             cut_off: if needs_leader {
                 session.misses_changes(session.watch_grace())
             } else {
-                session.left_behind()
+                let first = select(session.retired(), session.left_behind());
+                first.map(|ended| ended.factor_first().0).boxed()
             },
             call: StreamCall::new(&session, Method::Watch),
             session,
