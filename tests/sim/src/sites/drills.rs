@@ -64,11 +64,13 @@ pub enum Drill {
     SlowUpload,
     /// The clocks of the primary are wrong for a while.
     ClockStep,
+    /// The primary returns with older disks, and overtakes its standby while that is down.
+    OlderDisks,
 }
 
 impl Drill {
     /// All drills.
-    pub const ALL: [Drill; 17] = [
+    pub const ALL: [Drill; 18] = [
         Drill::Switchover,
         Drill::BusySwitchover,
         Drill::Disaster,
@@ -86,6 +88,7 @@ impl Drill {
         Drill::LostObjects,
         Drill::SlowUpload,
         Drill::ClockStep,
+        Drill::OlderDisks,
     ];
 
     /// Whether the standby must follow the archive in a run that begins with this drill; `None` if either source will do.
@@ -94,7 +97,7 @@ impl Drill {
             Drill::DisasterAfterSwitchover | Drill::DisasterOverSlowLink | Drill::DisasterWithoutKey => {
                 Some(true)
             }
-            Drill::DisasterWhileSeeding => Some(false),
+            Drill::DisasterWhileSeeding | Drill::OlderDisks => Some(false),
             _ => None,
         }
     }
@@ -124,6 +127,7 @@ impl World {
             Drill::LostObjects => Box::pin(self.lost_objects()).await,
             Drill::SlowUpload => Box::pin(self.slow_upload()).await,
             Drill::ClockStep => Box::pin(self.clock_step()).await,
+            Drill::OlderDisks => Box::pin(self.older_disks()).await,
         }
     }
 
@@ -204,7 +208,7 @@ impl World {
         self.must_force(self.standby(), safe).await
     }
 
-    async fn must_force(&self, site: &Site, safe: i64) -> Checked {
+    pub(super) async fn must_force(&self, site: &Site, safe: i64) -> Checked {
         let promoted = self.force(site, safe).await?;
         promoted.then_some(()).ok_or_else(|| {
             format!(
@@ -256,6 +260,7 @@ impl World {
         self.delete("hot/").await;
         self.fill("ballast/", transactions, 8).await;
         self.compact(self.primary()).await;
+        self.primary().sweep().await;
         self.objects.conditions.lock()[self.production.get()].failing_percent = 0;
         Ok(before)
     }

@@ -24,7 +24,7 @@ impl World {
     }
 
     async fn write(&self, site: &Site) {
-        if !site.takes_writes() {
+        if !site.has_clients.get() || !site.takes_writes() {
             return;
         }
         let number = self.next_number();

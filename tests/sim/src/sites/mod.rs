@@ -10,6 +10,7 @@ mod faults;
 mod ledger;
 mod load;
 mod objects;
+mod older_disks;
 mod operator;
 mod site;
 

@@ -12,7 +12,8 @@ use kv_core::{
 };
 use kv_node::Node;
 use kv_proto::copies::Copies;
-use tokio::time::Instant;
+use kv_store::SweepStep;
+use tokio::time::{Instant, sleep};
 
 use crate::{
     host::{Ending, Machine},
@@ -37,6 +38,8 @@ pub(super) struct Site {
     pub is_on: Cell<bool>,
     /// Whether the writes that this site acknowledges are expected to be lost.
     pub is_outcast: Cell<bool>,
+    /// Whether the background load writes to it.
+    pub has_clients: Cell<bool>,
     /// Counts how often its data were replaced.
     pub generation: Cell<u64>,
     pub power_cuts: Cell<u64>,
@@ -84,6 +87,7 @@ impl Site {
             reserve: RefCell::new((nodes..nodes + JOINERS_MAX).map(machine).collect()),
             is_on: Cell::new(false),
             is_outcast: Cell::new(false),
+            has_clients: Cell::new(true),
             generation: Cell::new(0),
             power_cuts: Cell::new(0),
         }
@@ -189,6 +193,16 @@ impl Site {
 
     pub(super) async fn role(&self) -> Option<Role> {
         Some(self.current().await?.store().with_state(role))
+    }
+
+    /// Removes compacted revisions even if they are not archived, as `compact --physical` does.
+    pub(super) async fn sweep(&self) {
+        let Some(leader) = self.current().await else {
+            return;
+        };
+        while matches!(leader.store().sweep_step(), Ok(SweepStep::Removed)) {
+            sleep(Duration::from_millis(10)).await;
+        }
     }
 
     /// What its status says.

@@ -98,4 +98,5 @@ found! {
     clock_steps_ignored ClockStep "gives revision";
     fenced_primary_copies_from_successor BusySwitchover "a promotion fails without any fault";
     promotion_misses_new_timeline DisasterAfterSwitchover "is lost";
+    source_rollback_forgotten OlderDisks "is lost";
 }

@@ -1,0 +1,70 @@
+//! The drill in which all disks of the primary are rolled back, so that the standby has writes that the primary lacks.
+
+use kv_core::Command;
+
+use super::{Checked, World, load::put, operator::until, site::Site};
+use crate::host::Machine;
+
+const LOST_KEYS: usize = 10;
+
+impl World {
+    pub(super) async fn older_disks(&self) -> Checked {
+        let _faults_paused = self.fault_lock.write().await;
+        let (primary, standby) = (self.primary(), self.standby());
+        self.may_compact.set(false);
+        // A restart ends the requests that still hang after earlier faults.
+        self.restart(standby, &self.standby_flags(primary)).await;
+        let copied = self.roll_back_primary().await?;
+
+        // With its archive, the primary would notice the rollback itself, and begin another lineage.
+        primary.set_flags("");
+        primary.start();
+        until("a leader", async || primary.current().await).await?;
+        self.pause(20_000..25_000).await;
+
+        standby.kill();
+        self.overtake_and_compact(primary, copied).await?;
+        standby.start();
+        self.pause(10_000..15_000).await;
+
+        primary.kill();
+        self.must_force(standby, copied).await
+    }
+
+    /// Stops the primary with older disks. Returns a later revision that the standby has.
+    async fn roll_back_primary(&self) -> Checked<i64> {
+        let primary = self.primary();
+        self.catch_up(self.standby()).await?;
+        let images: Vec<_> = primary
+            .machines
+            .borrow()
+            .iter()
+            .map(Machine::copy_disks)
+            .collect();
+
+        for _ in 0..LOST_KEYS {
+            self.write_key(primary).await;
+        }
+        let copied = self.catch_up(self.standby()).await?;
+
+        primary.kill();
+        primary.is_outcast.set(true);
+        primary.has_clients.set(false);
+        for (machine, image) in primary.machines.borrow_mut().iter_mut().zip(images) {
+            machine.restore_disks(image);
+        }
+        Ok(copied)
+    }
+
+    /// Leaves nothing in the site's store that contradicts the lost revisions.
+    async fn overtake_and_compact(&self, site: &Site, revision: i64) -> Checked {
+        // The load changes these keys, so their old values would reveal the rollback.
+        self.delete("hot/").await;
+
+        let heartbeat = async || site.ask(Command::Put(put("heartbeat", "v"))).await;
+        while until("a write", heartbeat).await?.revision < revision + 20 {}
+        self.compact(site).await;
+        site.has_clients.set(true);
+        Ok(())
+    }
+}
