@@ -4,7 +4,7 @@
 //! The membership, which the Raft paper also calls a configuration, is not part of it.
 
 use bytes::Bytes;
-use kv_core::internals::Lineage;
+use kv_core::{Secret, internals::Lineage};
 use serde::{Deserialize, Serialize};
 
 use crate::format::FormatError;
@@ -12,7 +12,7 @@ use crate::format::FormatError;
 /// The lineage of a cluster, and its archive, encryption and standby settings. It is replicated beside the
 /// membership, as JSON.
 ///
-/// A cluster gets one when it first has an archive, encryption, a standby or a source. Release 0.1.2 cannot
+/// A cluster gets one when it first has an archive, encryption, a standby, a source or a token salt. Release 0.1.2 cannot
 /// open a store that has one, so other clusters can still go back to it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -45,6 +45,12 @@ pub(crate) struct ClusterConfig {
     /// stored because a compaction erases the evidence.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disputed: Option<u64>,
+    /// The ID of the cluster that this one has last replaced by force.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaced_cluster: Option<u64>,
+    /// See `node::token_salt`. It must not leave the cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token_salt: Option<Secret>,
 }
 
 fn is_false(value: &bool) -> bool {

@@ -122,7 +122,7 @@ impl Driver<'_> {
         report.state = state.unwrap_or(StandbyState::Primary).name().to_owned();
         report.of = self.upstream.map(Upstream::to_string);
         report.revision = view.revision;
-        report.error = self.failure.get();
+        report.error = self.stored_dispute(&view).or_else(|| self.failure.get());
         report.promotion_error = status.promotion_error;
         report.forced_because = status.forced_because;
         report.download = self
@@ -150,6 +150,13 @@ impl Driver<'_> {
         {
             tracing::info!(state = state.name(), "the primary or standby role has changed");
         }
+    }
+
+    /// The warning that this standby may have the only copy. It stays while the source is unreachable.
+    fn stored_dispute(&self, view: &View) -> Option<String> {
+        let cluster_config = self.leader.node.cluster_config();
+        let is_disputed = cluster_config.disputed? == cluster_config.history.as_ref()?.id;
+        (is_disputed && view.role != Role::Primary).then(|| ReplicationError::OtherHistory.to_string())
     }
 
     async fn lead(&self, mut replicator: Option<Replicator<'_>>) {

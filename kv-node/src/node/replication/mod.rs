@@ -7,6 +7,7 @@
 //! | `replicator`, `seed` | apply the stream of changes; and a full backup, where the stream does not reach back far enough |
 //! | `copy` | divides a copy into entries of the log |
 //! | `takeover` | the last steps of a promotion |
+//! | `rivals` | which of two primaries must stop |
 //! | `upstream` | a cluster or an archive as the source |
 //! | `role`, `error` | whether the cluster is a primary or a standby; why a step has failed |
 
@@ -15,6 +16,7 @@ pub(crate) mod driver;
 mod error;
 mod failover;
 mod replicator;
+mod rivals;
 mod role;
 mod seed;
 mod takeover;

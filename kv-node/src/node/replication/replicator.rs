@@ -1,4 +1,8 @@
 //! Applies the stream of changes of a source, with the same revisions, and only if it continues this cluster's history.
+//!
+//! A source whose disks were rolled back keeps its lineage ID, and its next compaction erases the evidence. The standby therefore stores
+//! the dispute in its replicated configuration. It then copies nothing until the source shows the standby's last revision with the same
+//! timestamp, which means that the right disks are back. A full backup cannot prove that.
 
 use std::{path::Path, time::Duration};
 
@@ -12,7 +16,7 @@ use super::{
     copy::Leader,
     error::ReplicationError,
     failover::SourceStatus,
-    seed,
+    rivals, seed,
     upstream::{self, Cursor, Fetched, Next, Transfer, Wanted},
 };
 use crate::{
@@ -97,7 +101,10 @@ impl<'a> Replicator<'a> {
         };
         // Interrupted seeding must finish from a backup. The stream may reach back far enough, but lacks the leases that are copied last.
         let next = match role {
-            Role::Seeding { .. } => Next::Backup,
+            Role::Seeding { .. } => {
+                self.check_source_while_seeding(wanted, revision).await?;
+                Next::Backup
+            }
             _ => {
                 self.upstream
                     .next(&mut cursor, wanted, revision, self.transfer)
@@ -155,12 +162,50 @@ impl<'a> Replicator<'a> {
         self.leader.change(StandbyChange::redirect(source)).await
     }
 
-    /// Compares the times that this cluster and the source have for a revision.
+    /// Whether the source has had the same `revision` as this cluster.
     fn evidence(&self, changes: &Changes, revision: i64) -> Result<Evidence, ReplicationError> {
+        if self.has_lost_revision(changes, revision) {
+            return Ok(Evidence::Contradicts);
+        }
+
         let own = self.leader.node.store().authors(revision..=revision, 1)?;
         // A source that is behind gives the time of its own last revision.
         let their_ms = changes.from_ms.filter(|_| changes.from.revision == revision);
         Ok(Evidence::of_times(own.first().map(|own| own.unix_ms), their_ms))
+    }
+
+    /// Whether the source is a primary that lacks `revision`. Its members answer after a read barrier, so lag cannot explain that. An
+    /// archive, or a source that is a standby itself, may only be behind.
+    fn has_lost_revision(&self, changes: &Changes, revision: i64) -> bool {
+        planted!("source-rollback-forgotten" => return false);
+        matches!(self.upstream, Upstream::Cluster(..))
+            && self.leader.node.role().other() == Some(changes.cluster_id)
+            && changes.source.is_none()
+            && changes.newest < revision
+    }
+
+    /// Records a rollback of the source during interrupted seeding. An older backup is no evidence, because its sender may be behind.
+    async fn check_source_while_seeding(
+        &self,
+        wanted: Wanted<'_>,
+        revision: i64,
+    ) -> Result<(), ReplicationError> {
+        // A backup that is already here must be finished even if the source is down.
+        let (Upstream::Cluster(client, _), None) = (self.upstream, &self.fetched) else {
+            return Ok(());
+        };
+
+        let (history, source) = client.standby_and_history().await?;
+        let has_lost_revision = source.source.is_none()
+            && source.revision < revision
+            && self.upstream.cluster_id().await? == wanted.cluster_id;
+        let evidence = if has_lost_revision {
+            Evidence::Contradicts
+        } else {
+            Evidence::Lacking
+        };
+        let theirs = upstream::lineage(history.as_deref())?;
+        self.record_dispute(evidence, theirs.as_ref()).await
     }
 
     /// Whether the source has compacted this cluster's last revision, so that only a full backup can show whether it had the same one.
@@ -275,11 +320,8 @@ impl<'a> Replicator<'a> {
 
     async fn seed(&mut self, wanted: Wanted<'_>, cursor: &Cursor) -> Result<(), ReplicationError> {
         let node = self.leader.node;
-        let is_other = |(own, theirs): (&Lineage, &Lineage)| {
-            (own.id, own.since) != (theirs.id, theirs.since) && !theirs.may_be_renamed()
-        };
         let is_other = matches!(self.upstream, Upstream::Cluster(..))
-            && wanted.history.zip(cursor.history.as_ref()).is_some_and(is_other);
+            && are_different(wanted.history, cursor.history.as_ref());
         planted!("compacted-counts-as-same-history" => let is_other = false);
         if is_other || self.is_disputed(cursor.history.as_ref()) {
             return Err(ReplicationError::OtherHistory);
@@ -320,12 +362,14 @@ impl<'a> Replicator<'a> {
         let evidence = block_in_place(|| seed::evidence(node, database, &summary))?;
         // A source in a later epoch was promoted by force, and may lack writes that this cluster has.
         let is_same = Epoch::of(summary.revision) <= Epoch::of(until)
+            && !are_different(wanted.history, history.as_ref())
             && is_same_history(wanted.history, history.as_ref(), evidence);
         planted!("compacted-counts-as-same-history" => let is_same = true);
-        if evidence == Evidence::Contradicts {
+        // An older backup than the one that was partly copied may differ only in what is compacted.
+        if evidence == Evidence::Contradicts && summary.revision > until {
             self.record_dispute(evidence, history.as_ref()).await?;
         }
-        if own > State::FIRST_REVISION && !is_same {
+        if self.is_disputed(history.as_ref()) || (own > State::FIRST_REVISION && !is_same) {
             return Err(ReplicationError::OtherHistory);
         }
         if summary.revision <= own || !summary.has_hash {
@@ -360,61 +404,29 @@ impl<'a> Replicator<'a> {
         // A former primary can return at any time, and be fenced at any time.
         self.cursor = Cursor::default();
         self.fetched = None;
-        let Leader { node, term, .. } = self.leader;
-        let cluster_config = node.cluster_config();
-        let own = (
-            Epoch::of(node.store().revision()),
-            cluster_config.history.as_ref(),
-        );
-        let client = match self.upstream {
+
+        match self.upstream {
+            Upstream::Cluster(client, _) => rivals::fence_loser(self.leader, self.upstream, client).await,
+            Upstream::Archive(_) if self.has_replaced => Ok(()),
             Upstream::Archive(archive) => {
-                if !self.has_replaced {
-                    archive.replace_ancestors(self.own_id(), own.1, own.0).await?;
-                    self.has_replaced = true;
-                }
-                return Ok(());
+                let node = self.leader.node;
+                let cluster_config = node.cluster_config();
+                let epoch = Epoch::of(node.store().revision());
+                archive
+                    .replace_ancestors(self.own_id(), cluster_config.history.as_ref(), epoch)
+                    .await?;
+                self.has_replaced = true;
+                Ok(())
             }
-            Upstream::Cluster(client, _) => client,
-        };
-        let (history, revision) = match client.standby_and_history().await {
-            // An empty cluster is no rival, because it may be about to become the standby.
-            Ok((history, other)) if other.source.is_none() && other.revision > State::FIRST_REVISION => {
-                (upstream::lineage(history.as_deref())?, other.revision)
-            }
-            Err(refused) if refused.is_refusal() => return Err(refused.into()),
-            // An unreachable cluster is no error, because it may be gone permanently.
-            _ => return Ok(()),
-        };
-        let other = (Epoch::of(revision), history.as_ref());
-        if supersedes(own, other) {
-            upstream::fence(
-                client,
-                Source::diverged(self.own_id()),
-                other.1.map(Lineage::primary_term),
-            )
-            .await
-        } else if supersedes(other, own) {
-            let fence = Source::diverged(self.upstream.cluster_id().await?);
-            Ok(node.fence_self(term, &cluster_config, fence).await?)
-        } else if node.is_standby() {
-            // The other cluster has just taken over.
-            Ok(())
-        } else {
-            Err(ReplicationError::TwoPrimaries)
         }
     }
 }
 
-/// Whether one primary has replaced another by force, including a primary that was restarted with empty disks.
-fn supersedes(
-    (epoch, history): (Epoch, Option<&Lineage>),
-    (other_epoch, other): (Epoch, Option<&Lineage>),
-) -> bool {
-    let replaces = |(own, other): (&Lineage, &Lineage)| {
-        let was_forced = own.ancestors.first().is_some_and(|fork| fork.is_forced);
-        own.replaces(other) || own.may_be_renamed() || (was_forced && other.ancestors.is_empty())
-    };
-    epoch > other_epoch && history.zip(other).is_none_or(replaces)
+/// Whether both lineages are known, and differ. Matching keys in a full backup do not outweigh that: a source that was restored from an
+/// older backup has them too, and the keys that it has lost look like compacted deletions.
+fn are_different(own: Option<&Lineage>, theirs: Option<&Lineage>) -> bool {
+    own.zip(theirs)
+        .is_some_and(|(own, theirs)| (own.id, own.since) != (theirs.id, theirs.since))
 }
 
 /// Whether a source has the history of this cluster. If either ran release 0.1.2, the comparison of their

@@ -67,6 +67,7 @@ impl Leader<'_> {
             ));
             cluster_config.fallback = fallback;
             cluster_config.is_forcing = true;
+            cluster_config.replaced_cluster = role.other();
         };
         self.node
             .change_role(self.term, StandbyChange::Copy(skip), fork)

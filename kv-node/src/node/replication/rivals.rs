@@ -1,0 +1,108 @@
+//! Decides which cluster stops when a primary finds another primary at its `--standby-of` URLs.
+//!
+//! Only a successor may stop a cluster. The flag outlives a failover, so its URLs may belong to an unrelated cluster by now.
+
+use kv_client::Client;
+use kv_core::{
+    Source, State,
+    internals::{Epoch, Lineage},
+};
+use tokio::time::Instant;
+
+use super::{copy::Leader, error::ReplicationError, upstream};
+use crate::node::change_stream::Upstream;
+
+/// A cluster that accepts writes.
+struct Primary {
+    cluster_id: u64,
+    epoch: Epoch,
+    lineage: Option<Lineage>,
+}
+
+/// Fences this cluster or the other one, if both accept writes and one has replaced the other.
+pub(super) async fn fence_loser(
+    leader: Leader<'_>,
+    upstream: &Upstream,
+    client: &Client,
+) -> Result<(), ReplicationError> {
+    let Leader { node, term, .. } = leader;
+    let cluster_config = node.cluster_config();
+    let own = Primary {
+        cluster_id: node.identity().cluster_id,
+        epoch: Epoch::of(node.store().revision()),
+        lineage: cluster_config.history.clone(),
+    };
+    let Some(other) = other_primary(upstream, client).await? else {
+        return Ok(());
+    };
+
+    // The other cluster may have just taken over, with a fence that this node has yet to apply.
+    let deadline = Instant::now() + node.limits().request_timeout;
+    if node.read_barrier(deadline).await.is_err() || node.is_standby() {
+        return Ok(());
+    }
+
+    // A restore can also begin in a later epoch without a known parent, but it replaces nothing.
+    let is_successor = own.succeeds(&other)
+        || own.has_forced_out(&other, cluster_config.replaced_cluster)
+        || (node.inner.restored.is_none() && own.may_succeed_without_lineage(&other));
+    if is_successor {
+        let primary_term = other.lineage.as_ref().map(Lineage::primary_term);
+        upstream::fence(client, Source::diverged(own.cluster_id), primary_term).await
+    } else if other.succeeds(&own) {
+        let fence = Source::diverged(other.cluster_id);
+        Ok(node.fence_self(term, &cluster_config, fence).await?)
+    } else {
+        Err(ReplicationError::TwoPrimaries)
+    }
+}
+
+async fn other_primary(upstream: &Upstream, client: &Client) -> Result<Option<Primary>, ReplicationError> {
+    match client.standby_and_history().await {
+        // An empty cluster is no rival, because it may be about to become the standby.
+        Ok((history, other)) if other.source.is_none() && other.revision > State::FIRST_REVISION => {
+            Ok(Some(Primary {
+                cluster_id: upstream.cluster_id().await?,
+                epoch: Epoch::of(other.revision),
+                lineage: upstream::lineage(history.as_deref())?,
+            }))
+        }
+        Err(refused) if refused.is_refusal() => Err(refused.into()),
+        // An unreachable cluster is no error, because it may be gone permanently.
+        _ => Ok(None),
+    }
+}
+
+impl Primary {
+    /// Whether the lineages show that this cluster has taken over from the other one.
+    fn succeeds(&self, other: &Primary) -> bool {
+        let (Some(own), Some(theirs)) = (&self.lineage, &other.lineage) else {
+            return false;
+        };
+
+        let by_force = self.epoch > other.epoch && own.replaces(theirs);
+        // A cluster forgets that it has handed over if its disks are rolled back.
+        let by_handover = self.epoch == other.epoch
+            && (own.id, own.since) == (theirs.id, theirs.since)
+            && own.promotions > theirs.promotions;
+        by_force || by_handover
+    }
+
+    /// Whether it may have taken over by force under release 0.1.2, which left no evidence but the epoch.
+    fn may_succeed_without_lineage(&self, other: &Primary) -> bool {
+        self.epoch > other.epoch && self.lineage.as_ref().is_none_or(Lineage::may_be_renamed)
+    }
+
+    /// Whether the other cluster is the former primary although its lineage does not show that, as after a start with empty disks.
+    /// `replaced_cluster` is `None` after a promotion by release 0.1.4 or earlier.
+    fn has_forced_out(&self, other: &Primary, replaced_cluster: Option<u64>) -> bool {
+        let last_fork = self.lineage.as_ref().and_then(|own| own.ancestors.first());
+        last_fork.is_some_and(|fork| fork.is_forced)
+            && self.epoch > other.epoch
+            && other
+                .lineage
+                .as_ref()
+                .is_none_or(|theirs| theirs.ancestors.is_empty())
+            && replaced_cluster.is_none_or(|id| id == other.cluster_id)
+    }
+}
