@@ -183,7 +183,7 @@ pub enum DirError {
     /// `snapshot restore` or `recover` has not finished filling the directory.
     #[error(
         "data directory {0} contains an unfinished restore, so the node would start without its data: run \
-         `quorate snapshot restore` or `quorate recover` again with the same arguments, or wait for it if it is still running. \
+         `quorate snapshot restore` or `quorate recover` again until it succeeds, or wait for it if it is still running. \
          To start without the data instead, move the directory aside"
     )]
     Unfinished(PathBuf),
