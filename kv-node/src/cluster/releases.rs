@@ -7,7 +7,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use openraft::metrics::RaftServerMetrics;
 use parking_lot::Mutex;
 
-use super::{control::ControlClient, versions::Versions};
+use super::{
+    control::ControlClient,
+    versions::{UNKNOWN, Versions},
+};
 use crate::{
     consensus::raft::Raft,
     consensus::raft::roles::Roles,
@@ -60,6 +63,24 @@ impl Releases {
             .lock()
             .responding(others(&metrics).map(|(id, _)| id))
             >= feature.since()
+    }
+
+    /// Whether a member is known to have lacked a feature, and not all have confirmed it since.
+    pub(crate) fn one_lacked(&self, feature: Feature) -> bool {
+        let lowest = self.lowest();
+        lowest != UNKNOWN && lowest < feature.since()
+    }
+
+    /// Asks the members now, unless all of them have been asked. A node that has just started knows nothing about them.
+    pub(crate) async fn until_asked(&self) {
+        let is_asked = {
+            let metrics = self.metrics.borrow_watched();
+            self.versions.lock().has_asked(others(&metrics).map(|(id, _)| id))
+        };
+        if !is_asked {
+            let round = self.round().await;
+            self.versions.lock().record(round);
+        }
     }
 
     /// Asks the members until none is behind this node, and once more under each new leader: a member may have gone back in the

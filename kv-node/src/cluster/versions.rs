@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Lower than every version.
-const UNKNOWN: u32 = 0;
+pub(super) const UNKNOWN: u32 = 0;
 
 /// What a node knows about the versions of the other members.
 #[derive(Debug)]
@@ -48,6 +48,11 @@ impl Versions {
         } else {
             UNKNOWN
         }
+    }
+
+    /// Whether the last round included all the `others`.
+    pub(super) fn has_asked(&self, mut others: impl Iterator<Item = u64>) -> bool {
+        others.all(|id| self.last_round.contains_key(&id))
     }
 
     /// The lowest version among this node and those of the `others` that responded in the last round.

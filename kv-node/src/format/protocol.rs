@@ -21,6 +21,8 @@ pub(crate) enum Feature {
     Standby,
     /// The cluster's configuration, and copies of revisions of any size.
     ClusterConfig,
+    /// A restored cluster signs its tokens with a random salt.
+    TokenSalt,
 }
 
 impl Feature {
@@ -29,6 +31,7 @@ impl Feature {
         match self {
             Feature::RenewalsInMemory | Feature::StoreFormat4 | Feature::Rewrites | Feature::Standby => 2,
             Feature::ClusterConfig => 3,
+            Feature::TokenSalt => 4,
         }
     }
 
@@ -56,6 +59,7 @@ const CHANGES: &[([u32; 3], Formats)] = &[
     ([0, 1, 1], Formats::new(1, 3)),
     ([0, 1, 2], Formats::new(2, 4)),
     ([0, 1, 3], Formats::new(3, 4)),
+    ([0, 1, 5], Formats::new(4, 4)),
 ];
 
 impl Formats {

@@ -31,6 +31,12 @@ impl Node {
             Feature::ClusterConfig => {
                 self.inner.cluster_config.borrow().serial > 0 || releases.all_have(feature)
             }
+            // A member that never starts must not leave the others unprotected. Once there is a salt, only those that respond count,
+            // because nodes must agree, and a restarted one does not remember the others.
+            Feature::TokenSalt => {
+                releases.responding_have(feature)
+                    && (self.shared_token_salt().is_some() || !releases.one_lacked(feature))
+            }
             _ => releases.all_have(feature),
         }
     }

@@ -36,6 +36,7 @@ pub(crate) mod faults;
 pub(crate) mod features;
 pub(crate) mod maintenance;
 pub(crate) mod replication;
+mod token_salt;
 
 use crate::{
     cluster::{
@@ -195,7 +196,9 @@ impl Node {
     /// # Errors
     /// [`AuthError::InvalidToken`].
     pub(crate) fn caller(&self, token: &[u8]) -> Result<Option<Caller>, AuthError> {
-        self.inner.authenticator.caller(&self.inner.store, token)
+        self.inner
+            .authenticator
+            .caller(&self.inner.store, token, self.token_salt())
     }
 
     /// Identifies callers by their tokens.

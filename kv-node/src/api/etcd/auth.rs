@@ -95,11 +95,16 @@ impl AuthService {
             .scope(session, is_for_diagnosis(request.metadata().as_ref()))
             .await?;
 
+        if scope == Scope::Full {
+            self.0.node().draw_token_salt().await;
+        }
+        let salt = self.0.node().token_salt();
+
         let pb::AuthenticateRequest { name, password } = request.into_inner();
         let store = self.0.node().store();
         let authenticator = self.0.node().authenticator();
         let outdated = authenticator.outdated_hash(store, &name, &password);
-        let login = authenticator.login(store, from, name.clone(), password.clone(), scope);
+        let login = authenticator.login(store, from, name.clone(), password.clone(), scope, salt);
         let token = login.await.map_err(ApiError::from).inspect_err(|refused| {
             // Log the name only if the user exists, because people sometimes type their password as the name.
             let user = Some(name.as_str()).filter(|name| store.auth(|auth| auth.user(name).is_some()));

@@ -198,7 +198,11 @@ impl Session {
     pub(in crate::api) async fn check_diagnosis(&self) -> Result<(), ApiError> {
         let node = self.node();
         match self.diagnosis_token() {
-            Some(token) => Ok(node.authenticator().verify_for_diagnosis(node.store(), token)?),
+            Some(token) => {
+                Ok(node
+                    .authenticator()
+                    .verify_for_diagnosis(node.store(), token, node.token_salt())?)
+            }
             None => self.check(Request::User).await,
         }
     }

@@ -15,9 +15,12 @@ mod passwords;
 mod simple;
 mod source;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
-use kv_core::{AuthError, Caller, PasswordHash, Secret};
+use kv_core::{Auth, AuthError, Caller, PasswordHash, Secret};
 use kv_store::Store;
 
 pub(crate) use diagnosis::is_diagnosis_token;
@@ -123,6 +126,7 @@ pub(crate) struct Authenticator {
     /// Held while the hash of a user from etcd is replaced.
     pub(crate) rehashing: Arc<tokio::sync::Mutex<()>>,
     certificates: bool,
+    local_salt: Arc<OnceLock<Secret>>,
     now: UnixClock,
 }
 
@@ -137,9 +141,15 @@ impl Authenticator {
             diagnosis_ttl: options.simple_ttl,
             passwords: Passwords::new(options.bcrypt_cost),
             rehashing: Arc::default(),
+            local_salt: Arc::default(),
             certificates: options.client_certificates,
             now,
         })
+    }
+
+    /// A salt for tokens that only this node knows.
+    pub(crate) fn local_salt(&self) -> Secret {
+        *self.local_salt.get_or_init(|| Secret(rand::random()))
     }
 
     /// The caller for a verified client certificate with this common name. Changing the user's password does not
@@ -158,8 +168,13 @@ impl Authenticator {
     ///
     /// # Errors
     /// [`AuthError::InvalidToken`].
-    pub(crate) fn caller(&self, store: &Store, token: &[u8]) -> Result<Option<Caller>, AuthError> {
-        let Some(secret) = store.auth(|auth| auth.secret().copied()) else {
+    pub(crate) fn caller(
+        &self,
+        store: &Store,
+        token: &[u8],
+        salt: Option<Secret>,
+    ) -> Result<Option<Caller>, AuthError> {
+        let Some(secret) = store.auth(|auth| signing_key(auth, salt)) else {
             return Ok(None);
         };
         let bearer = self.tokens.verify(token, &secret, (self.now)());
@@ -171,8 +186,13 @@ impl Authenticator {
     ///
     /// # Errors
     /// [`AuthError::InvalidToken`].
-    pub(crate) fn verify_for_diagnosis(&self, store: &Store, token: &[u8]) -> Result<(), AuthError> {
-        let Some(secret) = store.auth(|auth| auth.secret().copied()) else {
+    pub(crate) fn verify_for_diagnosis(
+        &self,
+        store: &Store,
+        token: &[u8],
+        salt: Option<Secret>,
+    ) -> Result<(), AuthError> {
+        let Some(secret) = store.auth(|auth| signing_key(auth, salt)) else {
             return Ok(());
         };
         let bearer = diagnosis::verify(token, &secret, (self.now)());
@@ -191,10 +211,11 @@ impl Authenticator {
         name: String,
         password: String,
         scope: Scope,
+        salt: Option<Secret>,
     ) -> Result<String, LoginError> {
         let (secret, revision, hashed) = store.auth(|auth| {
             let hashed = auth.user(&name).and_then(|user| user.password.clone());
-            (auth.secret().copied(), auth.revision(), hashed)
+            (signing_key(auth, salt), auth.revision(), hashed)
         });
         let secret = secret.ok_or(AuthError::NotEnabled)?;
         if !self.passwords.verify(from, &name, password, hashed).await? {
@@ -241,4 +262,12 @@ impl Authenticator {
         }
         self.passwords.hash(from, password).await.map(Some)
     }
+}
+
+/// The key for tokens; `None` while authentication is disabled. See `node::token_salt` for the salt.
+fn signing_key(auth: &Auth, salt: Option<Secret>) -> Option<Secret> {
+    let secret = *auth.secret()?;
+    Some(salt.map_or(secret, |salt| {
+        Secret(blake3::keyed_hash(&salt.0, &secret.0).into())
+    }))
 }

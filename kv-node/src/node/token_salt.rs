@@ -1,0 +1,62 @@
+//! Keeps a backup from revealing the key for the tokens of a cluster that was restored from it.
+//!
+//! Members are restored independently, so they can agree only on a secret that follows from the backup. The same holds for the target
+//! of a migration. Such a cluster signs tokens with that secret and a random salt, which it adds to its configuration at the first
+//! login. No backup, archive or standby gets the salt. Until there is one, each node uses its own, so the bare secret is never valid.
+//!
+//! Earlier releases ignore the salt. While a member runs one, all use the bare secret, which that member accepts in any case.
+
+use kv_core::{Secret, internals::may_have_imported_secret};
+use tokio::time::Instant;
+
+use super::{Node, cluster_config::NotApplied};
+use crate::format::protocol::Feature;
+
+impl Node {
+    /// The salt with which this node signs and verifies tokens, if the cluster needs one.
+    pub(crate) fn token_salt(&self) -> Option<Secret> {
+        if !self.needs_token_salt() {
+            return None;
+        }
+        Some(
+            self.shared_token_salt()
+                .unwrap_or_else(|| self.authenticator().local_salt()),
+        )
+    }
+
+    /// Gives the cluster a salt if it needs one. A failure must not prevent the login of an operator who could remove its cause.
+    pub(crate) async fn draw_token_salt(&self) {
+        if let Err(error) = self.try_draw_token_salt().await {
+            tracing::warn!(%error, "cannot store a new key for tokens, so only this member accepts its tokens for now");
+        }
+    }
+
+    async fn try_draw_token_salt(&self) -> Result<(), NotApplied> {
+        let lacks_salt = || self.needs_token_salt() && self.shared_token_salt().is_none();
+        if lacks_salt() {
+            self.inner.releases.until_asked().await;
+        }
+
+        let deadline = Instant::now() + self.limits().request_timeout;
+        loop {
+            let seen = self.cluster_config();
+            if !lacks_salt() {
+                return Ok(());
+            }
+            let amendment = seen.amended(None, |config| config.token_salt = Some(Secret(rand::random())));
+            match self.inner.proposer.amend(amendment, deadline).await?.result {
+                // Another amendment came first.
+                Err(_) if self.cluster_config() != seen => {}
+                result => return Ok(result.map(drop)?),
+            }
+        }
+    }
+
+    fn needs_token_salt(&self) -> bool {
+        self.store().auth(may_have_imported_secret) && self.may_use(Feature::TokenSalt)
+    }
+
+    pub(super) fn shared_token_salt(&self) -> Option<Secret> {
+        self.inner.cluster_config.borrow().token_salt
+    }
+}
