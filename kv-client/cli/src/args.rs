@@ -22,7 +22,7 @@ use super::members::{AlarmCommand, DEFRAG_HELP, MemberAction, parse_member};
 use super::migrate::{MIGRATE_HELP, MigrateArgs};
 use super::recover::RecoverArgs;
 use super::rewrite::RewriteCommand;
-use super::snapshot::SnapshotCommand;
+use super::snapshot::SnapshotAction;
 use super::standby::StandbyCommand;
 use super::top::TopArgs;
 use super::values::parse_ttl;
@@ -155,7 +155,7 @@ pub(crate) enum Action {
     Repl,
     /// Save, check and restore backups
     #[command(subcommand)]
-    Snapshot(SnapshotCommand),
+    Snapshot(SnapshotAction),
     /// Migrate from a running etcd to a new cluster without stopping its clients
     #[command(after_help = MIGRATE_HELP)]
     Migrate(MigrateArgs),

@@ -129,8 +129,7 @@ fn save(file: &Path, text: &str) -> io::Result<()> {
         }
         new => new?,
     };
-    let written = new
-        .set_permissions(existing.permissions())
+    let written = kv_process::private::ignore_refusal(new.set_permissions(existing.permissions()))
         .and_then(|()| new.write_all(text.as_bytes()));
     let is_equivalent =
         |new: fs::Metadata| (new.uid(), new.gid(), 1) == (existing.uid(), existing.gid(), existing.nlink());

@@ -22,6 +22,7 @@ use crate::help::named;
 use crate::key_args::{Consistency, GetExtra};
 use crate::members::MemberAction;
 use crate::parse::matches;
+use crate::snapshot::SnapshotAction;
 use crate::transport::TransportArgs;
 use crate::when::RevOrTime;
 
@@ -71,7 +72,7 @@ equivalents! {
     [Auth(command)] = [Auth(command)]
     [Check(command)] = [Check(command)]
     [Repl] = [Repl]
-    [Snapshot(command)] = [Snapshot(command)]
+    [Snapshot(command)] = [Snapshot(SnapshotAction::Basic(command))]
     [Migrate(args)] = [Migrate(args)]
     [Recover(args)] = [Recover(args)]
     [Bench(command)] = [Bench(BenchAction::Basic(command))]

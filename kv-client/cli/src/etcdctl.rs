@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use crate::args::{Action, Cli};
 use crate::members::MemberAction;
+use crate::snapshot::SnapshotAction;
 use crate::when::RevOrTime;
 use crate::{Exit, LeaseCommand, MemberCommand, SnapshotCommand, WriteOut};
 
@@ -16,7 +17,7 @@ impl Cli {
                 command: MemberCommand::List,
                 ..
             })
-            | Action::Snapshot(SnapshotCommand::Status { .. }),
+            | Action::Snapshot(SnapshotAction::Basic(SnapshotCommand::Status { .. })),
         ) = self.action
         {
             self.global.released.write_out.get_or_insert(WriteOut::Simple);

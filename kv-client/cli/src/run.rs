@@ -25,7 +25,7 @@ use super::{
     ranges::bounds,
     recover, repl,
     rights::Needs,
-    snapshot::{self, SnapshotCommand},
+    snapshot::{self, SnapshotAction, SnapshotCommand},
     when::RevOrTime,
 };
 use crate::bench;
@@ -309,6 +309,6 @@ fn lacks_protobuf(command: &Action) -> bool {
         Action::Status { .. }
             | Action::Endpoint(_)
             | Action::Lease(LeaseCommand::Revoke { .. })
-            | Action::Snapshot(SnapshotCommand::Status { .. })
+            | Action::Snapshot(SnapshotAction::Basic(SnapshotCommand::Status { .. }))
     )
 }

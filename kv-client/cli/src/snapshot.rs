@@ -1,7 +1,8 @@
-//! `snapshot save|status|restore`: saves and checks a backup, and creates a data directory from it. Backups are databases of
+//! `snapshot save|status|restore|prune`: saves, checks, restores and deletes backups. Backups are databases of
 //! etcd, so `etcdutl` can read them, and etcd's own can be restored here.
 
 mod member;
+mod prune;
 mod remote;
 mod restore;
 mod save;
@@ -38,7 +39,7 @@ pub enum SnapshotCommand {
         /// File to save to, or a URL such as s3://BUCKET/backup.db; an existing file is replaced once the backup is complete
         file: PathBuf,
     },
-    /// Check a backup and print what it contains
+    /// Check a backup and print what it contains; fails if it is damaged or partial
     Status {
         /// The backup, as a file or a URL; it may be compressed with gzip or zip, or encrypted for the key in $QUORATE_IDENTITY
         file: PathBuf,
@@ -48,8 +49,23 @@ pub enum SnapshotCommand {
     Restore(Restore),
 }
 
+/// The subcommands of `snapshot`.
+#[derive(Clone, Debug, Subcommand)]
+#[expect(clippy::large_enum_variant, reason = "there is only one")]
+pub(crate) enum SnapshotAction {
+    #[command(flatten)]
+    Basic(SnapshotCommand),
+    /// Delete old backups, but never the last one with writes that the cluster has lost
+    #[command(after_help = prune::HELP)]
+    Prune(prune::Prune),
+}
+
 /// Runs one of the commands.
-pub(super) async fn run(global: &Global, command: &SnapshotCommand) -> Outcome {
+pub(super) async fn run(global: &Global, action: &SnapshotAction) -> Outcome {
+    let command = match action {
+        SnapshotAction::Basic(command) => command,
+        SnapshotAction::Prune(args) => return prune::run(args),
+    };
     match command {
         SnapshotCommand::Save { file } => save::run(global, file).await,
         SnapshotCommand::Status { file } => status::run(global, file).await,
@@ -105,11 +121,14 @@ fn beside(file: &Path, ending: &str) -> PathBuf {
 
 /// Renames a complete file, so that a power failure leaves either the old file or the new one.
 fn put_in_place(new: &Path, file: &Path) -> Result<(), Failure> {
-    let renamed = fs::rename(new, file).and_then(|()| {
-        let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
-        File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
-    });
+    let renamed = fs::rename(new, file).and_then(|()| sync_parent(file));
     renamed.map_err(|error| unwritable(file, &error))
+}
+
+/// Makes the name of a file durable.
+fn sync_parent(file: &Path) -> io::Result<()> {
+    let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
+    File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 pub(super) fn unreadable(file: &Path, error: BackupError) -> Failure {

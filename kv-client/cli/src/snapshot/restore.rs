@@ -15,7 +15,7 @@ use super::member::MemberFlags;
 use super::remote::{self, Place};
 use super::source::Source;
 use super::status::{Checked, check};
-use super::{is_unwritable, progress, unreadable, unwritable, warn_of};
+use super::{progress, unreadable, unwritable, warn_of};
 use crate::{
     archive::{ReadFlags, Steps},
     commands::Outcome,
@@ -50,6 +50,9 @@ pub struct Restore {
     /// Accept a backup without a hash or with a wrong one, or a data directory whose log may contain more writes
     #[arg(long)]
     skip_hash_check: bool,
+    /// Keep nodes from starting on the directory if the backup does not exist, as after any other failed restore
+    #[arg(long)]
+    must_exist: bool,
     #[command(flatten)]
     member: MemberFlags,
     /// Accepted for etcdutl's sake: the node creates its log at its first start.
@@ -87,24 +90,28 @@ const CLIENT_PORT: u16 = 2379;
 const PORT_STEP: usize = 100;
 
 pub(super) async fn run(args: &Restore) -> Outcome {
-    let founder = args.member.founder()?;
+    let default_dir = || format!("{}.quorate", args.member.name()).into();
+    let data_dir = &args.data_dir.clone().unwrap_or_else(default_dir);
+    let unfinished = begin(data_dir)?;
+
+    let founder = args.member.founder().map_err(with_mark_hint)?;
     if args.member.lack_list() {
         errln!(
             "Without --initial-cluster, the flags that describe members have no effect here. Pass them to `quorate node`."
         );
     }
-    let default_dir = || format!("{}.quorate", args.member.name()).into();
-    let data_dir = &args.data_dir.clone().unwrap_or_else(default_dir);
-    let unfinished = begin(data_dir)?;
-    let filled = fill(args, data_dir, &unfinished).await;
-    let checked = match filled {
+    let checked = match fill(args, data_dir, &unfinished).await {
         Ok(checked) => checked,
-        Err(Stopped::Rejected(failure)) => {
-            unfinished.withdraw();
-            return Err(failure);
+        Err(Stopped::NoBackup(mut failure)) if !args.must_exist => {
+            if unfinished.withdraw() {
+                failure.hint += "; a node would now start without data, which --must-exist prevents";
+                return Err(failure);
+            }
+            return Err(with_mark_hint(failure));
         }
-        Err(Stopped::Interrupted(failure)) => return Err(failure),
+        Err(Stopped::NoBackup(failure) | Stopped::Failed(failure)) => return Err(with_mark_hint(failure)),
     };
+
     if let Some(founder) = &founder {
         let saved = founder.save(data_dir);
         saved.map_err(|error| unwritable(&Founder::file(data_dir), &error))?;
@@ -144,40 +151,42 @@ fn begin(data_dir: &Path) -> Result<Unfinished, Failure> {
     })?;
     // The directory may belong to another user, as a mounted volume can. The files in it are private in any case.
     let _ = private::shut(data_dir, |name| name.starts_with(RESTORE_FILE));
+    // If this attempt fails under sudo, the owner of the directory must be able to repeat it.
+    private::hand_over(data_dir).map_err(|error| unwritable(data_dir, &error))?;
     Ok(unfinished)
+}
+
+fn with_mark_hint(mut failure: Failure) -> Failure {
+    failure.hint += "; no node starts on the data directory until a restore into it succeeds";
+    failure
 }
 
 /// Why a directory was not filled.
 enum Stopped {
-    /// There is no usable backup, or the flags do not fit it. The directory is left as it was found, so that a script can restore a
-    /// backup if there is one, and start a new cluster otherwise.
-    Rejected(Failure),
-    /// Another attempt may succeed, for example with more space. The directory stays marked as unfinished.
-    Interrupted(Failure),
+    /// Nothing exists at the path or URL. By default, the directory is left as it was found, so that a script can restore a backup if
+    /// there is one, and start a new cluster otherwise.
+    NoBackup(Failure),
+    /// The directory stays marked as unfinished, so that no node serves an empty store in place of the data.
+    Failed(Failure),
 }
 
 impl From<Failure> for Stopped {
     fn from(failure: Failure) -> Stopped {
-        match failure.exit {
-            Exit::Usage => Stopped::Rejected(failure),
-            _ => Stopped::Interrupted(failure),
-        }
+        Stopped::Failed(failure)
     }
 }
 
 /// Writes the backup and the changes to it, and checks the backup.
 async fn fill(args: &Restore, data_dir: &Path, part: &Unfinished) -> Result<Checked, Stopped> {
-    let of_file = |failure: Failure| {
-        if is_unwritable(&failure) {
-            Stopped::Interrupted(failure)
-        } else {
-            Stopped::Rejected(failure)
-        }
-    };
     let checked = match remote::open(&args.file, &args.read, data_dir).await? {
         Place::Archive(archive) => from_archive(args, &archive, data_dir, part).await?,
-        Place::Copy(fetched) => from_backup(args, Some(fetched), part).map_err(of_file)?,
-        Place::Local => from_backup(args, None, part).map_err(of_file)?,
+        Place::Copy(fetched) => from_backup(args, Some(fetched), part)?,
+        Place::Local => match args.file.symlink_metadata() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return Err(Stopped::NoBackup(unreadable(&args.file, error.into())));
+            }
+            _ => from_backup(args, None, part)?,
+        },
     };
     change(args, data_dir, &checked)?;
     Ok(checked)
@@ -193,7 +202,7 @@ async fn from_archive(
     let restored = args.read.read(archive, args.to, data_dir).await;
     // Any URL without an object was taken for an archive.
     if restored.is_err() && archive.timelines().await.is_ok_and(|all| all.is_empty()) {
-        return Err(Stopped::Rejected(Failure::new(
+        return Err(Stopped::NoBackup(Failure::new(
             Exit::Other,
             format!("there is neither a backup nor an archive at {archive}"),
             "specify the URL of a saved backup, or the URL from the nodes' --archive flag",
@@ -307,7 +316,8 @@ fn how_to_start(data_dir: &Path, founder: Option<&Founder>) -> String {
         }
         None => {
             let what = "For a cluster of several nodes, restore the same backup on each of them, and start all of them with \
-                        --initial-cluster and --initial-cluster-state new. For a single node:";
+                        --initial-cluster and --initial-cluster-state new. If users log in with certificates, add the cluster's TLS \
+                        flags, and use an https:// client URL. For a single node:";
             (what.to_owned(), format!("http://127.0.0.1:{}", client_port + 1))
         }
     };
@@ -410,6 +420,7 @@ mod tests {
             bump_revision: 0,
             mark_compacted: false,
             skip_hash_check: false,
+            must_exist: false,
             member: MemberFlags::default(),
             wal_dir: None,
             initial_memory_map_size: None,
@@ -439,7 +450,7 @@ mod tests {
         let data = dir.path().join("n2");
         let damaged = run(&into(&file, &data)).unwrap_err();
         assert!(damaged.what.contains("it is damaged"), "{damaged:?}");
-        assert!(!data.exists(), "nothing is left behind");
+        assert!(Unfinished::is_marked(&data).unwrap());
     }
 
     #[test]
@@ -464,6 +475,27 @@ mod tests {
         let refused = run(&into(&file, &data)).unwrap_err();
         assert!(refused.what.contains("is not empty"), "{refused:?}");
         assert!(data.join("identity.json").exists() && !Unfinished::is_marked(&data).unwrap());
+    }
+
+    #[test]
+    fn a_missing_backup_leaves_nothing_behind_unless_it_must_exist() {
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path().join("new/n1");
+        let mut restore = into(&dir.path().join("missing"), &data);
+        assert!(run(&restore).unwrap_err().hint.contains("--must-exist"));
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+
+        restore.must_exist = true;
+        run(&restore).unwrap_err();
+        assert!(Unfinished::is_marked(&data).unwrap());
+    }
+
+    #[test]
+    fn a_new_volume_counts_as_empty() {
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path().join("volume");
+        fs::create_dir_all(data.join("lost+found")).unwrap();
+        assert_eq!(run(&into(&backup(dir.path()), &data)), Ok(Exit::Ok));
     }
 
     #[test]

@@ -30,6 +30,11 @@ pub(super) async fn run(global: &Global, file: &Path) -> Outcome {
     {
         errln!("warning: {endpoint} has no leader, so the latest writes may be missing in this backup");
     }
+    if File::open(file).is_ok_and(|saved| private::is_exposed(&saved)) {
+        errln!(
+            "warning: other users may be able to read the backup, because its file system has fixed permissions"
+        );
+    }
     warn_of(&checked.origin);
     show(global, &checked)
 }

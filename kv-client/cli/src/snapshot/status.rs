@@ -61,7 +61,16 @@ pub(super) async fn run(global: &Global, file: &Path) -> Outcome {
             "etcd would lock out root. To return to etcd, run `quorate auth disable`, and save another backup."
         );
     }
-    show(global, &checked)
+    show(global, &checked)?;
+
+    if checked.origin.incomplete.is_some() {
+        return Err(Failure::new(
+            Exit::Other,
+            format!("{} is a partial backup", file.display()),
+            "use a complete backup if there is one; `snapshot restore` also accepts this one",
+        ));
+    }
+    Ok(Exit::Ok)
 }
 
 /// Reads all of a backup.

@@ -1,0 +1,119 @@
+//! `snapshot prune`: deletes old backups that later ones supersede.
+//!
+//! Each backup is compared with the next one, because evidence fades with time. If the next one does not continue it, it is the last
+//! copy of its history. A marker file records that, so that later runs need no evidence.
+
+use std::fs::{self, File};
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+
+use kv_backup::{BackupError, etcd::Database, internals::supersedes};
+use kv_process::{errln, plain::Plain};
+
+use super::{beside, unreadable, unwritable};
+use crate::{
+    commands::Outcome,
+    exit::{Exit, Failure},
+};
+
+pub(super) const HELP: &str = "\
+A backup is deleted only if a later one is intact and continues its history. Otherwise it gets the marker FILE.keep. \
+Files with a marker are neither counted nor deleted. Nor are compressed or encrypted files.";
+
+/// The ending of a marker's name.
+const MARKER: &str = "keep";
+
+/// Arguments of `snapshot prune`.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Prune {
+    /// The backups of one cluster, oldest first
+    #[arg(required = true)]
+    files: Vec<PathBuf>,
+    /// Number of latest backups to keep
+    #[arg(long, value_name = "N")]
+    keep: NonZeroUsize,
+}
+
+/// A backup that has been read and found intact.
+struct Verified<'a> {
+    path: &'a Path,
+    database: Database<File>,
+    revision: i64,
+}
+
+pub(super) fn run(args: &Prune) -> Outcome {
+    let files = in_rotation(&args.files)?;
+    let expired = &files[..files.len().saturating_sub(args.keep.get())];
+
+    // Reads only the expired backups, and the first intact one after them.
+    let mut intact = files.iter().filter_map(|path| or_skip(path, verify(path)));
+    let mut next = intact.next();
+    while let Some(older) = next.filter(|backup| expired.contains(&backup.path)) {
+        next = intact.next();
+        if let Some(newer) = &next {
+            delete_or_mark(&older, newer)?;
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+/// The files that are backups without a marker. Each appears once, or it would supersede itself.
+fn in_rotation(files: &[PathBuf]) -> Result<Vec<&Path>, Failure> {
+    let mut seen = std::collections::BTreeSet::new();
+    let mut backups = Vec::new();
+    for path in files {
+        let failed = |error| unreadable(path, BackupError::Io(error));
+        let is_file = path.symlink_metadata().map_err(failed)?.is_file();
+        let is_marked = beside(path, MARKER).try_exists().map_err(failed)?;
+        if !is_file || is_marked || !seen.insert(path.canonicalize().map_err(failed)?) {
+            continue;
+        }
+        if or_skip(path, open(path)).is_some() {
+            backups.push(path.as_path());
+        }
+    }
+    Ok(backups)
+}
+
+fn open(path: &Path) -> Result<Database<File>, BackupError> {
+    Database::open(File::open(path)?)
+}
+
+fn verify(path: &Path) -> Result<Verified<'_>, BackupError> {
+    let database = open(path)?;
+    let summary = database.check()?;
+    if !summary.has_hash {
+        return Err(BackupError::Damaged("it has no hash"));
+    }
+    Ok(Verified {
+        path,
+        database,
+        revision: summary.revision,
+    })
+}
+
+fn or_skip<T>(path: &Path, read: Result<T, BackupError>) -> Option<T> {
+    if let Err(error) = &read {
+        errln!("warning: skipping {}: {error}", Plain(path.display()));
+    }
+    read.ok()
+}
+
+fn delete_or_mark(older: &Verified<'_>, newer: &Verified<'_>) -> Result<(), Failure> {
+    let shown = Plain(older.path.display());
+    let is_superseded = supersedes(
+        (&newer.database, newer.revision),
+        (&older.database, older.revision),
+    );
+    if is_superseded.map_err(|error| unreadable(older.path, error))? {
+        fs::remove_file(older.path).map_err(|error| unwritable(older.path, &error))?;
+        errln!("Deleted {shown}");
+        return Ok(());
+    }
+
+    let marker = beside(older.path, MARKER);
+    let marked = File::create_new(&marker).and_then(|_| super::sync_parent(&marker));
+    marked.map_err(|error| unwritable(&marker, &error))?;
+    errln!("warning: keeping {shown} until you delete it: it may contain writes that later backups lack");
+    Ok(())
+}
