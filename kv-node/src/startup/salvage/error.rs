@@ -17,7 +17,7 @@ pub enum Error {
     )]
     NoData(PathBuf),
     #[error(
-        "{} contains an unfinished restore: run `quorate snapshot restore` or `quorate recover` again with the same arguments",
+        "{} contains an unfinished restore: run `quorate snapshot restore` or `quorate recover` again until it succeeds",
         .0.display()
     )]
     Unfinished(PathBuf),
