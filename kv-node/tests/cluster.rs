@@ -366,17 +366,15 @@ async fn a_stopped_node_has_unlocked_its_data_directory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_data_directory_in_the_wrong_place_is_refused() {
+async fn a_data_directory_of_another_cluster_outranks_the_flags_but_another_members_is_refused() {
     let root = tempfile::tempdir().unwrap();
     let machines = machines(root.path(), 3);
     let mut nodes = static_cluster(&machines).await;
     nodes[0].put("a", "1").await;
 
-    // A data directory of another cluster, which was created at the address of a member of this one.
+    // A data directory of another cluster, which is started with the flags of a member of this one.
     nodes.pop().unwrap().stop().await;
     let mut stranger = Machine::new(root.path(), "stranger");
-    stranger.peer = machines[2].peer.clone();
-    stranger.client = machines[2].client.clone();
     let alone: BTreeMap<_, _> = [("n2".to_owned(), vec![format!("http://{}", stranger.peer)])].into();
     let list = Bootstrap::Static {
         members: alone,
@@ -384,11 +382,16 @@ async fn a_data_directory_in_the_wrong_place_is_refused() {
         existing: false,
     };
     start(stranger.config("n2", list)).await.stop().await;
-    let refused = refusal(stranger.config("n2", static_list(&machines))).await;
-    assert!(
-        refused.contains("the data directory belongs to cluster"),
-        "{refused}"
+    stranger.peer = machines[2].peer.clone();
+    stranger.client = machines[2].client.clone();
+    let other = start(stranger.config("n2", static_list(&machines))).await;
+    assert_ne!(
+        other.node.identity().cluster_id,
+        nodes[0].node.identity().cluster_id
     );
+    assert_eq!(other.get("a").await, None);
+    assert_eq!(nodes[0].get("a").await.unwrap(), "1");
+    other.stop().await;
 
     // A data directory of another member, which is detected by its name, or because that member is running.
     let refused = refusal(machines[2].config("n1", static_list(&machines))).await;

@@ -67,7 +67,7 @@ async fn a_new_cluster_is_made_of_the_best_survivor() {
     old.stop().await;
     assert_eq!(up.get("after").await.unwrap(), "2");
 
-    // Others join it with empty directories. A node that returns with its old data is rejected.
+    // Others join it with empty directories. A node that returns with its old data is fenced.
     let others: Vec<Machine> = (0..2)
         .map(|i| Machine::new(root.path(), &format!("other{i}")))
         .collect();
@@ -84,7 +84,7 @@ async fn a_new_cluster_is_made_of_the_best_survivor() {
     until("three voters", || nodes.iter().all(|up| up.node.voters() == 3)).await;
     until_equal(&nodes).await;
     let stranger = refusal(machines[3].config("n3", join)).await;
-    assert!(stranger.contains("belongs to cluster"), "{stranger}");
+    assert!(stranger.contains("cluster was replaced"), "{stranger}");
     stop_all(nodes).await;
 }
 

@@ -3,3 +3,4 @@
 mod prevented;
 mod repaired;
 mod rig;
+mod two_clusters;

@@ -154,12 +154,15 @@ async fn a_refounded_cluster_sends_the_survivor_no_snapshot() {
 async fn a_survivor_with_join_keeps_its_data_beside_a_refounded_cluster() {
     let mut rig = refounded(Launcher::new(3).joining(2)).await;
     rig.cluster.nodes[0].start_again();
-    assert!(!rig.cluster.nodes[0].wait_for_exit(DEADLINE).await.success());
-    let log = rig.cluster.nodes[0].log_tail();
-    assert!(
-        log.contains("belongs to cluster") && log.contains("aside"),
-        "{log}"
-    );
+    eventually("the survivor reports the other cluster", || async {
+        let output = rig.attempt(rig.url(0), "quorate status").await.stdout;
+        let status = String::from_utf8_lossy(&output).into_owned();
+        status.contains("[other-cluster]").then_some(()).ok_or(status)
+    })
+    .await;
+    rig.refuses_reads(0).await;
+    rig.cluster.nodes[0].terminate(DEADLINE).await;
+
     rig.all_have("new=1").await;
     assert_eq!(rig.pairs_in(rig.data_dir(0)).await, "old=1");
 }
