@@ -52,6 +52,17 @@ fn to_merge(objects: &[LogObject]) -> Option<&[LogObject]> {
     None
 }
 
+/// The timeline of `head`. If the archive was emptied, another cluster may have begun one with the same number.
+fn own_timeline<'a>(timelines: &'a [Timeline], head: &Head) -> Option<&'a Timeline> {
+    let timeline = timelines
+        .iter()
+        .find(|timeline| timeline.number == head.timeline)?;
+    let lineages = timeline.lineage().zip(head.header.lineage());
+    lineages
+        .is_none_or(|(stored, written)| stored.id == written.id)
+        .then_some(timeline)
+}
+
 /// The objects that are past the retention period.
 struct Expiry<'a> {
     /// The full backup that supersedes the expired objects.
@@ -64,14 +75,7 @@ struct Expiry<'a> {
 impl<'a> Expiry<'a> {
     /// Returns `None` if nothing has expired.
     fn of(timelines: &'a [Timeline], head: &Head, now_ms: u64, retention: Duration) -> Option<Expiry<'a>> {
-        let own = timelines
-            .iter()
-            .find(|timeline| timeline.number == head.timeline)?;
-        // If the archive was emptied, another cluster may have begun a timeline with the same number.
-        let histories = own.lineage().zip(head.header.lineage());
-        if histories.is_some_and(|(stored, written)| stored.id != written.id) {
-            return None;
-        }
+        let own = own_timeline(timelines, head)?;
         let before_ms = now_ms.saturating_sub(ms(retention));
         let is_old = |backup: &BackupInfo| {
             head.header
@@ -86,18 +90,19 @@ impl<'a> Expiry<'a> {
         let needed = own.backups[at..].iter().map(|backup| backup.after).min()?;
         // Another timeline may have what this one has lost.
         let is_primary = head.header.source.is_none() && own.whole_from() <= at;
-        let is_same = |other: &Timeline| {
+        // A cluster that has missed a promotion runs on older disks, and lacks what the promoted cluster wrote.
+        let is_continued = |other: &Timeline| {
             planted!("practice-restore-takes-over" => return true);
             other
                 .lineage()
                 .zip(own.lineage())
-                .is_some_and(|(one, other)| one.id == other.id)
+                .is_some_and(|(other, own)| other.id == own.id && other.promotions <= own.promotions)
         };
         let has_ended = |other: &&Timeline| {
             let is_over = other.head.as_ref().is_some_and(|end| {
                 end.unix_ms < before_ms && end.to.revision <= own.backups[at].position.revision
             });
-            is_primary && other.number != own.number && is_same(other) && is_over
+            is_primary && other.number != own.number && is_continued(other) && is_over
         };
         let expiry = Expiry {
             kept: &own.backups[at],
@@ -196,9 +201,12 @@ impl Archive {
     /// # Errors
     /// [`ArchiveError::Store`]; [`ArchiveError::Damaged`] if what is to stay cannot be read.
     pub async fn expire(&self, head: &Head, now_ms: u64, retention: Duration) -> Result<(), ArchiveError> {
-        self.delete_unfinished(head.timeline, now_ms.saturating_sub(ms(UNFINISHED_FOR)))
-            .await?;
         let timelines = self.timelines().await?;
+        // A backup without a description may also have lost it, and be the only one.
+        if own_timeline(&timelines, head).is_some_and(|own| own.backups.iter().any(BackupInfo::is_present)) {
+            self.delete_unfinished(head.timeline, now_ms.saturating_sub(ms(UNFINISHED_FOR)))
+                .await?;
+        }
         if Expiry::of(&timelines, head, now_ms, retention).is_none() {
             return Ok(());
         }

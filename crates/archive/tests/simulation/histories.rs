@@ -167,3 +167,36 @@ async fn segments_that_are_deleted_during_a_restore_fail_it() {
     );
     assert!(world.archive.timeline(1).await.unwrap().has_lost_end());
 }
+
+#[tokio::test]
+async fn older_disks_that_missed_a_promotion_spare_the_timeline_of_the_promoted_cluster() {
+    let mut world = World::with_history().await;
+    world.source.writer.as_mut().unwrap().lineage.promotions = 2;
+    world.settle().await;
+    let promoted = world.names("0001").await;
+
+    world.roll_back(8, founder(2, HISTORY, IMAGE));
+    world.source.writer.as_mut().unwrap().lineage.promotions = 1;
+    let head = world.outlive().await;
+    world.expire(&head).await;
+
+    assert_eq!(head.timeline, 2);
+    assert_eq!(world.names("0001").await, promoted);
+}
+
+#[tokio::test]
+async fn the_only_backups_are_kept_although_their_descriptions_are_lost() {
+    let mut world = World::with_history().await;
+    let head = world.ship().await.head().unwrap().clone();
+    for name in world.names("0001/backup").await {
+        if name.extension() == Some("info") {
+            world.objects.delete(&name).await.unwrap();
+        }
+    }
+    let backups = world.names("0001/backup").await;
+
+    world.source.now_ms = u64::MAX / 2;
+    world.expire(&head).await;
+
+    assert_eq!(world.names("0001/backup").await, backups);
+}
