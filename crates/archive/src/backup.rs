@@ -47,6 +47,9 @@ pub struct BackupInfo {
     /// The cluster's lineage, as a fallback if the timeline's segments cannot be read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lineage: Option<Lineage>,
+    /// Hashes of the members' peer URLs, see `practice`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) peers: Vec<String>,
     /// What is wrong with the backup's object, as far as a listing shows.
     #[serde(skip)]
     absence: Option<&'static str>,
@@ -158,6 +161,18 @@ impl Archive {
     pub async fn put_backup(
         &self,
         head: &Head,
+        taken_at: (Position, u64),
+        pieces: impl Stream<Item = Result<Bytes, ArchiveError>>,
+    ) -> Result<BackupInfo, ArchiveError> {
+        self.put_backup_of(&[], head, taken_at, pieces).await
+    }
+
+    /// Like [`Archive::put_backup`], for a cluster whose members have these peer URLs.
+    #[doc(hidden)]
+    pub async fn put_backup_of(
+        &self,
+        peer_urls: &[String],
+        head: &Head,
         (position, unix_ms): (Position, u64),
         pieces: impl Stream<Item = Result<Bytes, ArchiveError>>,
     ) -> Result<BackupInfo, ArchiveError> {
@@ -197,6 +212,10 @@ impl Archive {
             is_encrypted,
             recipients: self.recipients.fingerprint.clone(),
             lineage: head.header.lineage().cloned(),
+            peers: peer_urls
+                .iter()
+                .map(|url| blake3::hash(url.as_bytes()).to_hex()[..16].to_owned())
+                .collect(),
             absence: None,
         };
         self.create(&info.info_name(), seal(&info, &[]).0).await?;

@@ -79,13 +79,17 @@ fn status_in(text: &str) -> Option<StatusCode> {
     text.split_once("status code: ")?.1.get(..3)?.parse().ok()
 }
 
+/// The text of the first element with this name in an error response.
+pub(crate) fn xml_element<'a>(response: &'a str, name: &str) -> Option<&'a str> {
+    Some(response.split_once(&format!("<{name}>"))?.1.split_once('<')?.0)
+}
+
 impl From<object_store::Error> for ArchiveError {
     fn from(error: object_store::Error) -> ArchiveError {
         let own = error.to_string();
         let all = with_causes(&error);
-        let element = |name: &str| Some(own.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
-        let answer = element("Code")
-            .zip(element("Message"))
+        let answer = xml_element(&own, "Code")
+            .zip(xml_element(&own, "Message"))
             .map(|(code, message)| format!("{code}: {message}"));
         if let Some(status) = status_in(&own).filter(|status| is_transient_status(*status)) {
             let answer = answer.unwrap_or_else(|| status.to_string());

@@ -25,10 +25,11 @@
 //! | module | contents |
 //! | --- | --- |
 //! | `provider`, `bucket`, `deadline` | URLs and variables; the calls of the object store, and how long they may take |
-//! | `retry` | how long a request is retried |
+//! | `retry`, `error_codes` | which requests are retried, and for how long |
 //! | `segment`, `encryption` | the bytes of a segment; age |
 //! | `timeline` | which objects there are |
 //! | `choice`, `audit` | which timeline a restore takes; whether its newest point can be restored |
+//! | `practice` | whether a timeline may be that of a practice restore |
 //! | `ship`, `backup` | upload segments, and full backups |
 //! | `upkeep` | merging and retention |
 //! | `log`, `restore`, `reached` | read segments in order; the state at a point |
@@ -47,11 +48,13 @@ mod deadline;
 mod digest;
 mod encryption;
 mod error;
+mod error_codes;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod head;
 mod log;
 mod parent;
+mod practice;
 mod provider;
 mod reached;
 mod restore;
@@ -86,6 +89,8 @@ pub mod internals {
     pub use crate::bucket::replace_store;
     pub use crate::choice::upcoming;
     pub use crate::parent::Parent;
+    pub use crate::practice::{alternatives, superseded};
+    pub use crate::restore::timeline_for;
     pub use crate::segment::Writer;
     pub use crate::ship::NOT_ENCRYPTING;
     pub use crate::successor::Fence;

@@ -68,6 +68,20 @@ pub struct Restored {
     lineage: Option<Lineage>,
 }
 
+/// The last of these timelines that had begun by a point.
+pub fn timeline_for(timelines: &[Timeline], point: Point) -> Option<&Timeline> {
+    timelines.iter().rfind(|timeline| has_begun(timeline, point))
+}
+
+fn has_begun(timeline: &Timeline, point: Point) -> bool {
+    let is_unknown = !timeline.problems.is_empty() && timeline.whole_from() == timeline.backups.len();
+    is_unknown
+        || timeline
+            .backups
+            .iter()
+            .any(|backup| point.follows(timeline, backup))
+}
+
 impl Archive {
     /// Reads the state at a point, from the last of these timelines that had begun by then. Needs space in `dir` for a full backup and
     /// the changes since, without compression.
@@ -81,19 +95,8 @@ impl Archive {
         dir: &Path,
         progress: Progress<'_>,
     ) -> Result<Restored, ArchiveError> {
-        let has_begun = |timeline: &&Timeline| {
-            let is_unknown = !timeline.problems.is_empty() && timeline.whole_from() == timeline.backups.len();
-            timeline
-                .backups
-                .iter()
-                .any(|backup| point.follows(timeline, backup))
-                || is_unknown
-        };
-        let timeline = timelines
-            .iter()
-            .rfind(has_begun)
-            .ok_or_else(|| self.too_early(timelines))?;
-        let mut others = timelines.iter().filter(has_begun);
+        let timeline = timeline_for(timelines, point).ok_or_else(|| self.too_early(timelines))?;
+        let mut others = timelines.iter().filter(|other| has_begun(other, point));
         if let Some(rival) = others.find(|other| timeline.rivals.contains(&other.number)) {
             let one = rival.number.min(timeline.number);
             let other = rival.number.max(timeline.number);

@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use crate::{
     deadline::Deadline,
     error::{CONNECTION_LOST, is_transient_status},
+    error_codes::StatusByCode,
 };
 
 /// With the last pause, this is less than the 120 s after which a standby cancels a download that makes no progress.
@@ -65,6 +66,7 @@ impl Retries {
 impl HttpConnector for Retries {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let client = ReqwestConnector::default().connect(options)?;
+        let client = HttpClient::new(StatusByCode(client));
         let Retries::Extended { warn, deadline } = self.clone() else {
             return Ok(client);
         };

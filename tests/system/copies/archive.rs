@@ -133,7 +133,7 @@ async fn an_archive_that_hangs_stops_no_write_and_reports_its_gap() {
     .await;
     let lost = site.write("c", 3).await;
     let last = site.write("d", 3).await;
-    site.run(&format!("compact {last}"));
+    site.run(&format!("compact --physical {last}"));
     world.freeze_s3(false);
     site.reports("the gap", |copies| {
         copies
@@ -151,7 +151,11 @@ async fn an_archive_that_hangs_stops_no_write_and_reports_its_gap() {
 
     site.destroy();
     assert!(world.run(&format!("archive list {url}")).contains("with gaps"));
-    world.warns(&format!("archive verify {url} --all"), "the archive has a gap");
+    world.fails(&format!("archive verify {url}"), &["the archive has a gap"]);
+    world.warns(
+        &format!("archive verify {url} --allow-gaps"),
+        "the archive has a gap",
+    );
     let restore = format!("snapshot restore {url} --data-dir {}", world.path("n1"));
     world.fails(
         &format!("{restore} --to {lost}"),

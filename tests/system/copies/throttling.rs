@@ -17,6 +17,7 @@ use super::World;
 /// The number of attempts that a request gets with the brief retries of a leader.
 const BRIEF_ATTEMPTS: usize = 4;
 const SLOW_DOWN: &str = "<Error><Code>SlowDown</Code><Message>Reduce your request rate.</Message></Error>";
+const REQUEST_TIMEOUT: &str = "<Error><Code>RequestTimeout</Code><Message>Idle.</Message></Error>";
 
 /// Rejects the next requests with a method and with a text in their URL.
 #[derive(Default)]
@@ -96,6 +97,9 @@ async fn forward(State(proxy): State<Proxy>, request: Request) -> Response {
     let body = to_bytes(body, usize::MAX).await.unwrap();
     match rejection {
         Some(status @ StatusCode::SERVICE_UNAVAILABLE) => return (status, SLOW_DOWN).into_response(),
+        Some(status @ StatusCode::BAD_REQUEST) if head.method == Method::PUT => {
+            return (status, REQUEST_TIMEOUT).into_response();
+        }
         Some(status) => return status.into_response(),
         None => {}
     }
@@ -135,9 +139,15 @@ async fn commands_outlast_throttling_but_not_wrong_settings() {
         &world,
         &site.line(&format!("snapshot save {}", world.url("one.db"))),
     );
+    proxy.reject(Method::PUT, "", StatusCode::BAD_REQUEST, 1);
+    proxy.outlasts(
+        &world,
+        &site.line(&format!("snapshot save {}", world.url("two.db"))),
+    );
 
     let list = format!("archive list {url}");
     for (status, attempts) in [
+        (StatusCode::BAD_REQUEST, 1),
         (StatusCode::FORBIDDEN, 1),
         (StatusCode::NOT_IMPLEMENTED, 1),
         // A proxy that has never reached the endpoint.

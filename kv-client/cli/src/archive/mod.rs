@@ -1,5 +1,6 @@
 //! `archive list|verify`, and what other commands read from an archive.
 
+mod choice;
 mod lag;
 mod own;
 mod shortfall;
@@ -28,7 +29,7 @@ use crate::{
 
 const VERIFY_HELP: &str = "\
 Replays the changes between the two newest full backups, compares the result with the newer one, and then restores the newest point. Every \
-object that is read is checked. The exit code is 0 only if all of that succeeds.";
+object that is read is checked. The exit code is 0 only if all of that succeeds, and meets no gap.";
 
 /// Inspect an archive written by `node --archive`
 #[derive(Clone, Debug, clap::Parser)]
@@ -47,6 +48,9 @@ pub(crate) enum ArchiveCommand {
         /// Begin with the oldest full backup
         #[arg(long)]
         all: bool,
+        /// Only warn about revisions that were compacted before they were uploaded
+        #[arg(long)]
+        allow_gaps: bool,
         /// Also compare the newest point with the running cluster at --endpoints
         #[arg(long)]
         against_cluster: bool,
@@ -63,16 +67,24 @@ pub(crate) enum ArchiveCommand {
 }
 
 pub(crate) async fn run(global: &Global, command: &ArchiveCommand) -> Outcome {
-    let (url, all, max_lag, scratch, read) = match command {
+    let (url, all, allow_gaps, max_lag, scratch, read) = match command {
         ArchiveCommand::List { url } => return list(global, url).await,
         ArchiveCommand::Verify {
             url,
             all,
+            allow_gaps,
             against_cluster,
             max_lag,
             scratch,
             read,
-        } => (url, *all, against_cluster.then_some(*max_lag), scratch, read),
+        } => (
+            url,
+            *all,
+            *allow_gaps,
+            against_cluster.then_some(*max_lag),
+            scratch,
+            read,
+        ),
     };
     let archive = &read.open(url)?;
     let mut timeline = verify::choose_timeline(archive, read).await?;
@@ -102,6 +114,8 @@ pub(crate) async fn run(global: &Global, command: &ArchiveCommand) -> Outcome {
             .map_err(explain)?;
         due.warn_of_reported_lag(client).await;
     }
+    let spans = archive.spans(timeline).await?;
+    verify::check_gaps(&spans, timeline.backups[first].position.revision, allow_gaps)?;
     print(format!("Timeline {} can be restored.\n", timeline.number))?;
     Ok(Exit::Ok)
 }
@@ -111,10 +125,7 @@ async fn list(global: &Global, url: &str) -> Outcome {
     let mut listed = Vec::new();
     let archive = read.open(url)?;
     let timelines = read.timelines(&archive).await?;
-    let default = timelines
-        .last()
-        .filter(|last| last.rivals().is_empty())
-        .map(|last| last.number);
+    let default = choice::default_of(&timelines);
     for timeline in timelines {
         listed.push((archive.spans(&timeline).await?, timeline));
     }
@@ -182,6 +193,10 @@ fn as_table(listed: &[(Vec<Span>, Timeline)], default: Option<u32>) -> String {
         let remarks = [
             (Some(timeline.number) == default, ", the default for a restore"),
             (!rivals.is_empty(), &beside[..]),
+            (
+                default.is_none() && rivals.is_empty(),
+                ", a restore needs --timeline",
+            ),
             (timeline.replaced_by.is_some(), ", replaced by force"),
             (spans.is_empty(), ", without a full backup yet"),
             (spans.len() > 1, ", with gaps"),

@@ -11,7 +11,10 @@ use kv_archive::{Archive, ArchiveError, Identities, Point, Restored, Timeline};
 use kv_client::When;
 use kv_process::{errln, plain::Plain, time};
 
-use super::shortfall::{Shortfall, end_of};
+use super::{
+    choice,
+    shortfall::{Shortfall, end_of},
+};
 use crate::exit::{Exit, Failure};
 
 /// A requested time may be this far ahead of this machine's clock. A later one probably has the wrong zone.
@@ -120,7 +123,9 @@ impl ReadFlags {
         dir: &Path,
     ) -> Result<Restored, Failure> {
         let point = point_of(when)?;
-        read_from(archive, &self.timelines(archive).await?, point, dir).await
+        let timelines = self.timelines(archive).await?;
+        choice::check_default(&timelines, point)?;
+        read_from(archive, &timelines, point, dir).await
     }
 }
 

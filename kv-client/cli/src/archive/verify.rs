@@ -3,7 +3,7 @@
 use std::{io::BufWriter, path::Path};
 
 use bytes::Bytes;
-use kv_archive::{Archive, ArchiveError, BackupInfo, Digest, Point, Reached, Timeline, scratch_file};
+use kv_archive::{Archive, ArchiveError, BackupInfo, Digest, Point, Reached, Span, Timeline, scratch_file};
 use kv_backup::etcd::Database;
 use kv_client::Client;
 use kv_core::{KeyValue, Record};
@@ -11,6 +11,7 @@ use kv_process::{errln, plain::Plain, words::count};
 use kv_proto::etcdserverpb::{RangeRequest, ResponseHeader};
 
 use super::{
+    choice,
     shortfall::Shortfall,
     source::{ReadFlags, Steps},
 };
@@ -34,6 +35,7 @@ type Contents = (usize, u128);
 /// The timeline that a restore of the newest point would take. Fails if the archive shows that it lacks later writes.
 pub(super) async fn choose_timeline(archive: &Archive, read: &ReadFlags) -> Result<Timeline, Failure> {
     let mut timelines = read.timelines(archive).await?;
+    let has_default = choice::default_of(&timelines).is_some();
     let timeline = timelines.pop().expect("there is one");
     if let Some(rival) = timeline.rivals().first().filter(|_| read.timeline.is_none()) {
         let what = format!(
@@ -42,6 +44,12 @@ pub(super) async fn choose_timeline(archive: &Archive, read: &ReadFlags) -> Resu
         );
         let hint = "choose one with --timeline, as for a restore; `archive list URL` shows both";
         return Err(Failure::new(Exit::Other, what, hint));
+    }
+    if !has_default && read.timeline.is_none() {
+        errln!(
+            "warning: checking timeline {}, which may be a practice restore; a restore needs --timeline",
+            timeline.number
+        );
     }
     for shortfall in Shortfall::all_of(&timeline, &timelines) {
         if shortfall.is_fault() {
@@ -76,6 +84,24 @@ pub(super) fn first_backup(timeline: &mut Timeline, is_all: bool) -> Result<usiz
     })
 }
 
+/// Fails if revisions after `checked_from` cannot be restored, unless that is allowed. Warns about all other gaps.
+pub(super) fn check_gaps(spans: &[Span], checked_from: i64, are_allowed: bool) -> Result<(), Failure> {
+    let bounds = spans
+        .windows(2)
+        .map(|pair| (pair[0].last.revision, pair[1].first.revision));
+    for (before, after) in bounds.filter(|(before, after)| before + 1 < *after) {
+        let gap = format!(
+            "the archive has a gap: no point after revision {before} and before revision {after} can be restored"
+        );
+        if after > checked_from && !are_allowed {
+            let hint = "the newest point can be restored; to accept the loss, pass --allow-gaps";
+            return Err(Failure::new(Exit::Other, gap, hint));
+        }
+        errln!("warning: {gap}");
+    }
+    Ok(())
+}
+
 pub(super) struct Drill<'a> {
     pub(super) archive: &'a Archive,
     pub(super) timeline: &'a Timeline,
@@ -104,12 +130,6 @@ impl Drill<'_> {
             print(format!(
                 "Restored {reached} from the full backup of revision {from}: {keys}, hash {hash:032x}\n"
             ))?;
-            if let Some(next) = next.filter(|next| *next > reached.revision) {
-                errln!(
-                    "warning: the archive has a gap: no point after revision {} and before revision {next} can be restored",
-                    reached.revision
-                );
-            }
             last = Some((reached, contents));
         }
         last.ok_or_else(|| {

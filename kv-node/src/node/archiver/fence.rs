@@ -80,13 +80,15 @@ impl Archiver<'_> {
         let fence =
             fence.filter(|fence| applies(*fence, cluster_config.history.as_ref(), head.as_ref(), revision));
         let epoch = Epoch::of(revision);
+        // Without a lineage, a large --bump-revision looks like a forced promotion.
+        let may_be_practice = cluster_config.history.is_none() && node.inner.restored.is_some();
         if let Some(fence) = fence.and_then(|fence| fence.successor.fence(revision, source)) {
             node.fence_self(self.term, &cluster_config, fence).await?;
             tracing::warn!(
                 successor = format!("{:x}", fence.cluster_id),
                 "another cluster is taking over: this one rejects writes from now on"
             );
-        } else if source.is_none() && *replaced != Some((timeline, epoch)) {
+        } else if source.is_none() && !may_be_practice && *replaced != Some((timeline, epoch)) {
             self.archive
                 .replace_ancestors(node.identity().cluster_id, cluster_config.history.as_ref(), epoch)
                 .await?;

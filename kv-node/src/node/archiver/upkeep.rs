@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use kv_archive::{
-    ArchiveError, Head, Reached,
-    internals::{Audit, Auditor},
+    ArchiveError, Head, Point, Reached,
+    internals::{Audit, Auditor, alternatives},
 };
 use kv_core::{Position, internals::Epoch};
 use kv_proto::copies;
@@ -121,7 +121,15 @@ impl Archiver<'_> {
                 (piece.remaining_bytes > 0).then_some((pieces, pace)),
             )))
         });
-        let info = self.archive.put_backup(head, (position, unix_ms), pieces).await?;
+        let peer_urls: Vec<String> = node
+            .members()
+            .into_iter()
+            .flat_map(|member| member.peer_urls)
+            .collect();
+        let info = self
+            .archive
+            .put_backup_of(&peer_urls, head, (position, unix_ms), pieces)
+            .await?;
         tracing::info!(
             revision = position.revision,
             bytes = info.bytes,
@@ -183,14 +191,15 @@ impl Archiver<'_> {
     /// Refreshes the list of timelines in the status report.
     async fn refresh_timelines(&self) -> Result<(), ArchiveError> {
         let mut reports = Vec::new();
-        for timeline in self.archive.timelines().await? {
+        let timelines = self.archive.timelines().await?;
+        for timeline in &timelines {
             let mut report = copies::Timeline::default();
             report.number = timeline.number;
             report.history = timeline.lineage().map(|lineage| format!("{:x}", lineage.id));
             report.bytes = timeline.bytes();
             report.is_replaced = timeline.replaced_by.is_some();
             report.rivals = timeline.rivals().to_vec();
-            for span in self.archive.spans(&timeline).await? {
+            for span in self.archive.spans(timeline).await? {
                 let mut range = copies::Range::default();
                 range.first = point(span.first);
                 range.last = point(span.last);
@@ -199,8 +208,9 @@ impl Archiver<'_> {
             }
             reports.push(report);
         }
-        if let Some(default) = reports.last_mut() {
-            default.is_default = default.rivals.is_empty();
+        if let Some((report, latest)) = reports.last_mut().zip(timelines.last()) {
+            report.is_default =
+                report.rivals.is_empty() && alternatives(&timelines, latest, Point::Newest).is_empty();
         }
         reports.sort_by_key(|report| report.number);
         self.state.lock().timelines = reports;

@@ -1,0 +1,68 @@
+//! Finds timelines that a restore must not take by default, because they may contain practice data.
+//!
+//! If production keeps running beside a practice cluster, their timelines are rivals, see `choice`. If it is down, the practice looks
+//! like a real restore. So a restored cluster counts as the successor only if it has taken over a peer URL of its predecessor.
+
+use crate::{Point, Timeline};
+
+/// The earlier timelines that `chosen` has left through a restore, a recovery or a rollback, and that may also have this point.
+/// `timelines` are in the order of [`crate::Archive::timelines`].
+pub fn superseded<'a>(timelines: &'a [Timeline], chosen: &Timeline, point: Point) -> Vec<&'a Timeline> {
+    let reaches_point = |timeline: &Timeline| match (point, &timeline.head) {
+        (Point::Revision(revision), Some(head)) => revision <= head.to.revision,
+        _ => true,
+    };
+    timelines
+        .iter()
+        .take_while(|earlier| earlier.number != chosen.number)
+        .filter(|earlier| earlier.replaced_by.is_none() && !earlier.backups.is_empty())
+        .filter(|earlier| !is_failover(chosen, earlier) && reaches_point(earlier))
+        .collect()
+}
+
+/// The numbers of the [`superseded`] timelines whose servers `chosen` has not taken over. Only an operator can choose between those
+/// and `chosen`. Releases up to 0.1.4 recorded no peer URLs, so their timelines are never among them.
+pub fn alternatives(timelines: &[Timeline], chosen: &Timeline, point: Point) -> Vec<u32> {
+    let has_peers = |timeline: &Timeline| peers(timeline).next().is_some();
+    if !has_peers(chosen) {
+        return Vec::new();
+    }
+
+    let deployment = same_deployment(timelines, chosen);
+    superseded(timelines, chosen, point)
+        .into_iter()
+        .filter(|earlier| has_peers(earlier) && !deployment.contains(&earlier.number))
+        .map(|earlier| earlier.number)
+        .collect()
+}
+
+/// The numbers of the timelines that failovers and shared peer URLs connect to `start`.
+fn same_deployment(timelines: &[Timeline], start: &Timeline) -> Vec<u32> {
+    let mut found = vec![start.number];
+    let mut unvisited = vec![start];
+    while let Some(one) = unvisited.pop() {
+        for other in timelines {
+            if !found.contains(&other.number) && (is_failover(one, other) || shares_peer(one, other)) {
+                found.push(other.number);
+                unvisited.push(other);
+            }
+        }
+    }
+    found
+}
+
+/// Whether only promotions, planned or forced, lead from `earlier` to `later`.
+fn is_failover(later: &Timeline, earlier: &Timeline) -> bool {
+    let lineages = later.lineage().zip(earlier.lineage());
+    lineages.is_some_and(|(later, earlier)| later.id == earlier.id || later.replaces(earlier))
+}
+
+fn shares_peer(one: &Timeline, other: &Timeline) -> bool {
+    peers(one).any(|peer| peers(other).any(|theirs| theirs == peer))
+}
+
+/// Hashes of the peer URLs of a timeline's cluster. Without a lineage, they are of no use: a failover would look like a restore.
+fn peers(timeline: &Timeline) -> impl Iterator<Item = &String> {
+    let backups = timeline.backups.iter().filter(|backup| backup.lineage.is_some());
+    backups.flat_map(|backup| &backup.peers)
+}

@@ -1,0 +1,44 @@
+//! Keeps a restore from silently taking the timeline of a practice cluster.
+
+use kv_archive::{
+    Point, Timeline,
+    internals::{alternatives, superseded, timeline_for},
+};
+use kv_process::errln;
+
+use super::shortfall::end_of;
+use crate::exit::{Exit, Failure};
+
+/// Fails if only the operator can know which timeline is meant, and warns if the default passes over another lineage.
+pub(super) fn check_default(timelines: &[Timeline], point: Point) -> Result<(), Failure> {
+    let Some(chosen) = timeline_for(timelines, point) else {
+        return Ok(());
+    };
+    let number = chosen.number;
+
+    if let Some(other) = alternatives(timelines, chosen, point).last() {
+        return Err(Failure::new(
+            Exit::Other,
+            format!(
+                "timelines {other} and {number} belong to different lineages on different servers, so one may be a practice restore"
+            ),
+            "choose one with --timeline; `archive list URL` shows both",
+        ));
+    }
+
+    if let Some(other) = superseded(timelines, chosen, point).last() {
+        errln!(
+            "warning: timeline {number} is the latest, but timeline {0} may have other writes, up to revision {1}; to restore those, pass --timeline {0}",
+            other.number,
+            end_of(other)
+        );
+    }
+    Ok(())
+}
+
+/// The timeline from which the newest point is restored without `--timeline`, if there is one.
+pub(super) fn default_of(timelines: &[Timeline]) -> Option<u32> {
+    let last = timelines.last()?;
+    let is_clear = last.rivals().is_empty() && alternatives(timelines, last, Point::Newest).is_empty();
+    is_clear.then_some(last.number)
+}
