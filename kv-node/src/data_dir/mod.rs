@@ -3,7 +3,8 @@
 //! May import `format`, `telemetry` and `runtime`. It knows nothing of the network, and does not run Raft.
 //!
 //! The directory contains `LOCK`, `identity.json`, `identity.copy`, `wal/` and `store/`. It can also contain `fixtures/` (with `--auto-tls`),
-//! `revisions.json` (with auto-compaction), `store.reserve` (when little space is free) and `last-error.json` (after a disk error).
+//! `revisions.json` (with auto-compaction), `revisions.unarchived` (with an archive),
+//! `store.reserve` (when little space is free) and `last-error.json` (after a disk error).
 
 pub(crate) mod allowance;
 pub(crate) mod identity;

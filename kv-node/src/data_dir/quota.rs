@@ -113,6 +113,11 @@ impl Space {
         self.exhausted.load(Ordering::Relaxed)
     }
 
+    /// The free disk space at the last check.
+    pub(crate) fn free_disk_bytes(&self) -> u64 {
+        self.free_bytes.load(Ordering::Relaxed)
+    }
+
     /// The disk space that the log has or could take.
     pub(crate) fn log_room_bytes(&self) -> u64 {
         let free_bytes = self.free_bytes.load(Ordering::Relaxed);

@@ -1,7 +1,7 @@
 //! Code shared by the archiver and standby replication: their options, the change stream, and support for tasks that run only on the
 //! leader.
 
-use std::{panic::AssertUnwindSafe, time::Duration};
+use std::{panic::AssertUnwindSafe, sync::atomic::AtomicBool, time::Duration};
 
 use futures::FutureExt;
 use kv_archive::{Archive, Recipients};
@@ -12,8 +12,8 @@ use kv_core::{
 };
 use kv_process::panics::contained;
 use kv_proto::copies::Copies;
-use kv_store::HistoryError;
-use parking_lot::Mutex;
+use kv_store::{HistoryError, Store, internals::retained};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
 
 use crate::{node::Node, runtime::blocking::spawn_blocking};
@@ -67,8 +67,20 @@ pub enum Upstream {
     Archive(Archive),
 }
 
-/// The latest status of the archiver and of replication. Empty unless this node leads.
-pub(crate) type Reports = Mutex<Copies>;
+/// The latest status of the archiver and of replication.
+#[derive(Default)]
+pub(crate) struct Reports {
+    of_leader: Mutex<Copies>,
+    /// Whether this node refuses clients, see `archiver::empty_cluster`.
+    pub(super) needs_restore: AtomicBool,
+}
+
+impl Reports {
+    /// The leader's report. Empty unless this node leads.
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Copies> {
+        self.of_leader.lock()
+    }
+}
 
 impl Node {
     /// The changes after a position; `None` if some of them are compacted.
@@ -76,12 +88,28 @@ impl Node {
     /// # Errors
     /// If the store cannot be read, or is being filled from a backup.
     pub(crate) async fn changes(&self, from: Position) -> Result<Option<Changes>, String> {
+        self.read_changes(from, Store::changes).await
+    }
+
+    /// Like [`Node::changes`], with the compacted revisions that are kept for the archive.
+    pub(super) async fn retained_changes(&self, from: Position) -> Result<Option<Changes>, String> {
+        self.read_changes(from, retained::changes).await
+    }
+
+    async fn read_changes(
+        &self,
+        from: Position,
+        changes_of: fn(&Store, Position, usize) -> Result<Changes, HistoryError>,
+    ) -> Result<Option<Changes>, String> {
         let store = self.store().clone();
         let read_ms = self.unix_ms();
         let read = spawn_blocking(move || {
             let is_seeding = || matches!(store.with_state(role), Role::Seeding { .. });
             let was_seeding = is_seeding();
-            (store.changes(from, CHANGES_BYTES), was_seeding || is_seeding())
+            (
+                changes_of(&store, from, CHANGES_BYTES),
+                was_seeding || is_seeding(),
+            )
         });
         match read.await.map_err(|error| error.to_string())? {
             (_, true) => Err("this standby is still copying a full backup".to_owned()),

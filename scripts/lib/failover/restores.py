@@ -34,10 +34,15 @@ def empty_disks(pair: Pair, _random: Random) -> str:
     wiped_at = pair.load.drain(impostor)
     # Some room for writes that got no response.
     goal = last_revision(pair.ledger.writes()) + 50
+    # An empty cluster with the archive would serve nobody.
+    flags, impostor.flags = impostor.flags, {}
     impostor.launch()
     while (revision := impostor.put("impostor")) <= goal:
         pair.processes.check()
     impostor.call("kv/compaction", {"revision": revision})
+    impostor.kill()
+    impostor.flags = flags
+    impostor.launch()
     impostor.wait_for_status("archive", "is refused by the archive, or uses it", lambda archive: archive.get("error") or archive.get("revision"))
     pair.processes.sleep(OBSERVE_SECONDS)
     impostor.kill()

@@ -92,15 +92,15 @@ async fn a_clean_stop_completes_the_archive_and_empty_disks_keep_off_it() {
     world.restores(&url, last);
 
     east.cluster.wipe(0);
-    east.start("").await;
+    east.start_with("").await;
     let verify = east.line(&format!("archive verify {url} --against-cluster"));
     world.fails(&verify, &["restore it from this archive"]);
     let passed = east.write("heartbeat/", 60).await;
     world.fails(&verify, &["keep this archive"]);
     east.run(&format!("compact {passed}"));
-    east.kill();
-    east.start("").await;
+    east.restart_with(&format!("--archive={url}")).await;
     east.warns("belongs to another cluster").await;
+    east.write("served/", 1).await;
     world.restores(&url, last);
 }
 

@@ -1,6 +1,7 @@
 //! Archives and standbys, as operators use them, with a real S3 server.
 
 mod archive;
+mod archive_safety;
 mod disasters;
 mod standby;
 mod standby_safety;

@@ -8,6 +8,7 @@ mod engine_golden;
 mod formats;
 mod history;
 mod laws;
+mod retained;
 mod salvage;
 mod space;
 mod store;

@@ -136,6 +136,7 @@ impl MaintenanceService {
         if self.0.node().status().leader.is_some() {
             let _ = tokio::time::timeout(CATCH_UP_WAIT_MAX, self.0.barrier()).await;
         }
+        crate::node::archiver::unarchived::wait_for_upload(self.0.node().store()).await;
         let erased = self.erase().await;
         // Scripts disarm the alarm NOSPACE next, and then write at once.
         self.0.node().inner.space.measure_store();

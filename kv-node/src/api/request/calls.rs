@@ -402,6 +402,7 @@ impl Api {
     pub(in crate::api) async fn swept(&self) -> Result<(), ApiError> {
         // The compaction may not have been applied on this node yet.
         self.barrier().await?;
+        crate::node::archiver::unarchived::wait_for_upload(self.0.node.store()).await;
         self.sweep().await
     }
 

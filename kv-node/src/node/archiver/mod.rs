@@ -10,10 +10,14 @@
 //! | `source` | supplies changes to the shipper; the final upload at shutdown |
 //! | `upkeep` | audits and full backups; merging and retention |
 //! | `fence` | stops the writes of the cluster when another one takes over |
+//! | `empty_cluster` | keeps an empty cluster from serving if its archive has data |
+//! | `unarchived` | keeps compacted revisions until they are archived |
 
+pub(crate) mod empty_cluster;
 mod fence;
 pub(crate) mod policy;
 mod source;
+pub(crate) mod unarchived;
 mod upkeep;
 
 use std::time::Duration;

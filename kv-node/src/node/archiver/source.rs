@@ -56,7 +56,11 @@ impl Cluster for Source<'_> {
     }
 
     async fn changes(&self, from: Position) -> Result<Option<Changes>, ArchiveError> {
-        let changes = self.node.changes(from).await.map_err(ArchiveError::Cluster)?;
+        let changes = self
+            .node
+            .retained_changes(from)
+            .await
+            .map_err(ArchiveError::Cluster)?;
         if lacks_key(self.options, &self.node.cluster_config()) && !self.may_stop_encrypting() {
             Err(ArchiveError::Key(NOT_ENCRYPTING.to_owned()))
         } else {

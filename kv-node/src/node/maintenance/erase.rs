@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kv_store::{
     Store,
-    internals::{EraseStep, erase_step},
+    internals::{EraseStep, erase_step, retained},
 };
 use tokio::time::Instant;
 
@@ -21,6 +21,11 @@ const WAITING_PAUSE: Duration = Duration::from_secs(1);
 /// Runs until the node stops.
 pub(crate) async fn run(store: Store, unix_time: UnixClock) {
     loop {
+        // Erasing begins with a sweep, which would remove what the archive still needs.
+        while retained::revisions(&store).is_some() {
+            tokio::time::sleep(WAITING_PAUSE).await;
+        }
+
         let store = store.clone();
         let now = unix_time();
         let began = Instant::now();

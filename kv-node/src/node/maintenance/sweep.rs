@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use kv_store::{Size, Store, StoreFault, SweepStep, internals::free_space};
+use kv_store::{
+    Size, Store, StoreFault, SweepStep,
+    internals::{free_space, retained},
+};
 use tokio::time::Instant;
 
 use crate::runtime::blocking::spawn_blocking;
@@ -40,7 +43,7 @@ pub(super) fn pause_after(slice: Duration) -> Duration {
 /// Returns whether there may be more to do. If not, and the store's files are nearly as large as the quota although much less is in
 /// use, the rest is freed. Otherwise its size would suggest that writes will soon be rejected.
 fn step(store: &Store, quota_bytes: u64) -> Result<bool, StoreFault> {
-    if store.save_index_step()? || store.sweep_step()? == SweepStep::Removed {
+    if store.save_index_step()? || retained::sweep_step(store)? == SweepStep::Removed {
         return Ok(true);
     }
     if looks_full(store.size()?, quota_bytes) {

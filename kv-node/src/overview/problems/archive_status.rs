@@ -8,11 +8,19 @@ use kv_proto::{
 use super::{
     case::Case,
     finding::{Code, Finding},
-    summary::is_in_standby,
+    summary::{is_in_standby, needs_restore},
 };
 use crate::consensus::health::limits;
 
 pub(super) fn find(case: &Case<'_>, copies: &Copies) -> Vec<Finding> {
+    if needs_restore(case.cluster) {
+        return vec![Finding::error(
+            Code::Archive,
+            "This cluster is empty, but its archive has data, so it serves no clients.",
+            "Stop all members, move their data directories aside, and restore the archive with `quorate snapshot restore`. To begin empty, restart them with another --archive URL.",
+        )];
+    }
+
     let standby = match &copies.standby {
         Some(standby) => of_standby(standby).map(|(text, fix)| Finding::warning(Code::Standby, text, fix)),
         None => of_migration(case),
@@ -54,7 +62,7 @@ fn of_rivals(archive: &Archive) -> Option<(String, &'static str)> {
 }
 
 fn of_archive(archive: &Archive) -> Option<(String, &'static str)> {
-    let fix = "Writes continue. The leader keeps trying, and catches up as long as the history has not been compacted.";
+    let fix = "Writes continue. The leader keeps trying, and the members keep compacted revisions for it while they have room.";
     let lag = duration(archive.lag_ms);
     if let Some(loss) = archive.loss.as_ref().filter(|_| archive.error.is_none()) {
         let fix = "The leader uploads a new full backup. Find out what deletes objects, such as a bucket lifecycle rule.";

@@ -23,7 +23,7 @@ pub(in crate::overview) fn availability(
         let node = member.node.as_ref().filter(|_| member.id == *leader);
         node.is_some_and(|node| node.quota_bytes > 0 && node.db_used_bytes >= node.quota_bytes)
     };
-    if is_standby(cluster, copies) {
+    if is_standby(cluster, copies) || needs_restore(cluster) {
         return "Reads and writes are rejected";
     }
     if !cluster.alarms.is_empty()
@@ -44,6 +44,14 @@ fn is_standby(cluster: &Cluster, copies: &Copies) -> bool {
     let state = copies.standby.as_ref().and_then(Standby::state);
     let mut responding = cluster.members.iter().filter(|member| responds(member));
     state.is_some_and(|state| state != StandbyState::Primary) || responding.any(is_in_standby)
+}
+
+/// Whether members refuse clients because the cluster is empty, and its archive has data.
+pub(super) fn needs_restore(cluster: &Cluster) -> bool {
+    let nodes = cluster.members.iter().flat_map(|member| &member.node);
+    nodes
+        .flat_map(|node| &node.failing)
+        .any(|check| check.starts_with("archive: "))
 }
 
 /// Whether the member's readiness check `standby` fails.

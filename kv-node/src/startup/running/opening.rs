@@ -2,6 +2,7 @@
 //! and it has caught up. One that was added as a voter, or has lost the disk of a voter, also waits for its vote: operators take a healthy
 //! member as the sign that they may stop the next one.
 
+use kv_archive::Archive;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::{
@@ -9,13 +10,14 @@ use crate::{
     consensus::raft::Raft,
     consensus::raft::roles::Roles,
     format::types::MemberRole,
-    node::Node,
+    node::{Node, archiver::empty_cluster},
 };
 
 /// Waits for that, and then lets `service` answer all requests to `port`.
 pub(super) async fn open(
     node: Node,
     client_urls: Vec<String>,
+    archive: Option<Archive>,
     port: Port<ClientPort>,
     service: ClientPort,
     admission: Admission,
@@ -34,6 +36,10 @@ pub(super) async fn open(
         }
     }
     inner.peer_logs.note_caught_up();
+    if let Some(archive) = &archive {
+        empty_cluster::wait_until_allowed(&node, archive).await;
+    }
+
     port.set(service);
     inner.serves.send_replace(true);
     admission.open();

@@ -120,6 +120,7 @@ impl Running {
         let calls = self.repair_server.add_to(calls, &self.history);
         let calls = overview.add_to(calls);
         let calls = allowance::add_to(calls, cluster_id, &inner.space);
+        let calls = archiver::unarchived::add_to(calls, node, &self.settings.copies);
         let reviews = allowance::start(node.clone(), deps.client.clone(), self.local.clone());
         tasks::spawn(node, "quota-allowance", reviews);
         self.peers.set(Front {
@@ -213,6 +214,10 @@ impl Running {
     fn start_store_maintenance(&self, node: &Node, deps: &Dependencies) {
         let inner = &node.inner;
         let dir = self.settings.data_dir.clone();
+        let copies = self.settings.copies.clone();
+        if let Some(keeper) = archiver::unarchived::start(node.clone(), copies, deps.client.clone(), &dir) {
+            tasks::spawn(node, "unarchived-revisions", keeper);
+        }
         tasks::spawn(
             node,
             "disk-space",
@@ -410,6 +415,7 @@ impl Running {
             opening::open(
                 node.clone(),
                 client_urls,
+                self.settings.copies.archive.clone(),
                 self.clients.clone(),
                 service,
                 self.admission.clone(),

@@ -1,0 +1,87 @@
+//! Tests that compacted revisions are readable for the archive only while they are complete.
+
+use std::path::Path;
+
+use kv_core::{Caller, Command, Compact, Position, Put};
+use kv_store::{Drive, Options, Store, SweepStep, internals::retained};
+
+use crate::common::options;
+
+const ARCHIVED: Position = Position {
+    revision: 5,
+    index: 4,
+};
+/// More revisions than one slice of a sweep removes.
+const LAST: i64 = 1_200;
+
+fn open(dir: &Path) -> Store {
+    let options = Options {
+        drive: Drive::Caller,
+        ..options()
+    };
+    let store = Store::open(dir, options).expect("opens");
+    retained::limit_sweeps(&store, ARCHIVED.revision);
+    store
+}
+
+/// Overwrites a key up to [`LAST`], and compacts all of that.
+fn compacted_store(dir: &Path) -> Store {
+    let put = Command::Put(Put {
+        key: "key".into(),
+        ..Put::default()
+    });
+    let puts = (2..=LAST).map(|revision| {
+        put.clone()
+            .sent(Caller::Anonymous, revision.cast_unsigned(), String::new())
+    });
+    let commands = puts.chain([Command::Compact(Compact { revision: LAST })]);
+    let entries: Vec<_> = (1..).zip(commands.map(Some)).collect();
+
+    let store = open(dir);
+    store.apply(&entries, "".into()).expect("applies");
+    store.sync().expect("syncs");
+    store
+}
+
+/// Whether the unarchived revisions can be read. If so, they must be complete.
+fn is_readable(store: &Store) -> bool {
+    let Ok(changes) = retained::changes(store, ARCHIVED, usize::MAX) else {
+        return false;
+    };
+    let expected = ARCHIVED.revision + 1..=LAST;
+    assert!(changes.records.iter().map(|(at, _)| at.main).eq(expected.clone()));
+    assert!(changes.authors.iter().map(|author| author.revision).eq(expected));
+    true
+}
+
+#[test]
+fn only_the_archive_reads_retained_revisions_until_they_are_released() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = compacted_store(dir.path());
+    assert_eq!(retained::sweep_step(&store).expect("sweeps"), SweepStep::Pinned);
+    assert!(is_readable(&store));
+    assert!(store.changes(ARCHIVED, usize::MAX).is_err());
+
+    retained::limit_sweeps(&store, LAST);
+    assert_eq!(retained::sweep_step(&store).expect("sweeps"), SweepStep::Removed);
+    assert!(!is_readable(&store));
+}
+
+#[test]
+fn a_checkpoint_survives_a_restart_but_not_a_partial_sweep() {
+    for is_swept in [false, true] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let store = compacted_store(dir.path());
+        let checkpoint = retained::checkpoint(&store).expect("counts");
+        if is_swept {
+            store.sweep_step().expect("sweeps");
+            store.sync().expect("syncs");
+        }
+        drop(store);
+
+        let store = open(dir.path());
+        assert!(!is_readable(&store));
+        retained::resume(&store, &checkpoint).expect("counts");
+        assert_eq!(is_readable(&store), !is_swept);
+    }
+}

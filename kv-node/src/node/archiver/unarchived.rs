@@ -1,0 +1,236 @@
+//! Keeps compacted revisions on disk until the archive has them.
+//!
+//! Compactions succeed as usual, and only their sweep waits. Every member does this, because any of them may be the leader when the
+//! object store returns. The revisions are given up before they could cause a write to be rejected.
+
+use std::{
+    fs, io,
+    ops::Range,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use kv_archive::ArchiveError;
+use kv_core::State;
+use kv_process::private;
+use kv_store::{
+    Store,
+    internals::retained::{self, Checkpoint},
+};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    cluster::control::{Calls, ControlClient, ControlError},
+    consensus::raft::leader::Leader,
+    data_dir::quota::FREE_BYTES_MIN,
+    node::{
+        Node,
+        change_stream::{CopyOptions, POLL_INTERVAL},
+    },
+    runtime::blocking::{block_in_place, spawn_blocking},
+};
+
+/// The call with which a member asks the leader for [`archived_revision`].
+const CALL: &str = "archived-revision";
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The answer if the archive needs no revision.
+const NOTHING_NEEDED: i64 = i64::MAX;
+/// The file in the data directory with the [`Checkpoint`]. Earlier releases expect any name that begins with `revisions.`.
+const FILE: &str = "revisions.unarchived";
+
+/// The share of the quota at which the revisions are given up. It is below that of the quota warning.
+const UNARCHIVED_QUOTA_PERCENT: u64 = 75;
+const UNARCHIVED_FREE_BYTES_MIN: u64 = 2 * FREE_BYTES_MIN;
+const UNARCHIVED_TIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+/// Enough for a healthy archive, and less than the default timeout of `etcdctl`.
+const UPLOAD_WAIT_MAX: Duration = Duration::from_secs(3);
+
+#[derive(Serialize, Deserialize)]
+struct Question {
+    cluster_id: u64,
+}
+
+/// Lets peers ask how far the archive has got.
+pub(crate) fn add_to(calls: Calls, node: &Node, options: &CopyOptions) -> Calls {
+    let state = (node.clone(), options.clone());
+    calls.with(CALL, &state, |(node, options), asked: Question| async move {
+        let is_member = asked.cluster_id == node.identity().cluster_id;
+        Ok(archived_revision(&node, &options).filter(|_| is_member))
+    })
+}
+
+/// Holds back sweeps, and returns the task that releases them; `None` without an archive. Must be called before the tasks start that
+/// sweep or archive.
+pub(crate) fn start(
+    node: Node,
+    options: CopyOptions,
+    client: ControlClient,
+    data_dir: &Path,
+) -> Option<impl Future<Output = ()> + use<>> {
+    if !has_archive(&node, &options) {
+        return None;
+    }
+
+    let file = data_dir.join(FILE);
+    retained::limit_sweeps(node.store(), State::NEVER_COMPACTED);
+    if let Err(error) = block_in_place(|| resume(node.store(), &file)) {
+        tracing::warn!(%error, "cannot use {FILE}, so this node cannot archive revisions that are already compacted");
+    }
+    Some(
+        Keeper {
+            node,
+            options,
+            client,
+            file,
+        }
+        .run(),
+    )
+}
+
+/// Gives a healthy archive time for its next upload. For requests that remove compacted revisions regardless of the archive.
+pub(crate) async fn wait_for_upload(store: &Store) {
+    let deadline = Instant::now() + UPLOAD_WAIT_MAX;
+    while retained::revisions(store).is_some() && Instant::now() < deadline {
+        sleep(POLL_INTERVAL / 4).await;
+    }
+}
+
+/// A member that merely lacks the flag also keeps the revisions, until it is restarted with it.
+fn has_archive(node: &Node, options: &CopyOptions) -> bool {
+    options.archive.is_some() || (node.cluster_config().archive.is_some() && !options.stops_archiving)
+}
+
+/// The last revision in the archive, if this node leads and knows it.
+fn archived_revision(node: &Node, options: &CopyOptions) -> Option<i64> {
+    node.inner.leadership.own_term()?;
+    match node.copies().archive {
+        Some(report) if report.error == Some(ArchiveError::Foreign.to_string()) => Some(NOTHING_NEEDED),
+        Some(report) => report.revision,
+        None => (!has_archive(node, options)).then_some(NOTHING_NEEDED),
+    }
+}
+
+struct Keeper {
+    node: Node,
+    options: CopyOptions,
+    client: ControlClient,
+    file: PathBuf,
+}
+
+impl Keeper {
+    async fn run(self) {
+        loop {
+            self.keep_while_needed().await;
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns once no sweep is held back.
+    async fn keep_while_needed(&self) {
+        let store = self.node.store();
+        let began = Instant::now();
+        let mut saved = None;
+        while let Some(kept) = retained::revisions(store) {
+            if !self.are_needed(&kept).await {
+                return retained::limit_sweeps(store, kept.end);
+            }
+            if let Some(reason) = self.reason_to_give_up(began) {
+                tracing::warn!(
+                    compacted = kept.end,
+                    "removing compacted revisions that the archive may lack: {reason}"
+                );
+                return retained::limit_sweeps(store, kept.end);
+            }
+
+            if saved.as_ref() != Some(&kept) {
+                self.save_checkpoint().await;
+                saved = Some(kept);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Whether the archive may continue with one of these revisions. If it ends before them, this node cannot close the gap anyway.
+    async fn are_needed(&self, kept: &Range<i64>) -> bool {
+        let archived = self.ask_leader().await;
+        archived.is_none_or(|archived| (kept.start - 1..kept.end).contains(&archived))
+    }
+
+    fn reason_to_give_up(&self, kept_since: Instant) -> Option<&'static str> {
+        let space = &self.node.inner.space;
+        if space.used_bytes() >= space.quota_bytes() / 100 * UNARCHIVED_QUOTA_PERCENT {
+            Some("the quota is nearly used up")
+        } else if space.free_disk_bytes() < UNARCHIVED_FREE_BYTES_MIN {
+            Some("the disk is nearly full")
+        } else if kept_since.elapsed() >= UNARCHIVED_TIME_MAX {
+            Some("they have been kept for a day")
+        } else if self.node.store().damage().is_some() {
+            Some("the repair of the store may depend on it")
+        } else {
+            None
+        }
+    }
+
+    async fn ask_leader(&self) -> Option<i64> {
+        let leader = match self.node.inner.leadership.current() {
+            Leader::Here => return archived_revision(&self.node, &self.options),
+            Leader::There(_, leader) => leader,
+            Leader::Unknown => return None,
+        };
+
+        let question = Question {
+            cluster_id: self.node.identity().cluster_id,
+        };
+        for url in leader.peer_urls.iter().chain(&leader.former_peer_urls) {
+            match self
+                .client
+                .call::<Option<i64>>(url, CALL, &question, CALL_TIMEOUT)
+                .await
+            {
+                Ok(revision) => return revision,
+                // A leader of an earlier release skips what is compacted.
+                Err(ControlError::Unsupported { .. }) => return Some(NOTHING_NEEDED),
+                Err(error) => tracing::debug!(%error, "cannot ask the leader for the archived revision"),
+            }
+        }
+        None
+    }
+
+    async fn save_checkpoint(&self) {
+        let store = self.node.store().clone();
+        let file = self.file.clone();
+        if let Ok(Err(error)) = spawn_blocking(move || save(&store, &file)).await {
+            tracing::warn!(%error, "cannot save {FILE}, which the archive needs after a restart");
+        }
+    }
+}
+
+fn save(store: &Store, file: &Path) -> io::Result<()> {
+    let Checkpoint {
+        revisions,
+        records,
+        first_author,
+    } = retained::checkpoint(store).map_err(io::Error::other)?;
+    // After a crash, the store must have all records that were counted.
+    store.sync().map_err(io::Error::other)?;
+    private::replace(file, &serde_json::to_vec(&(revisions, records, first_author))?)
+}
+
+/// An outdated file does no harm, because the store verifies the checkpoint.
+fn resume(store: &Store, file: &Path) -> io::Result<()> {
+    let json = match fs::read(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        read => read?,
+    };
+    let (revisions, records, first_author) = serde_json::from_slice(&json)?;
+    retained::resume(
+        store,
+        &Checkpoint {
+            revisions,
+            records,
+            first_author,
+        },
+    )
+    .map_err(io::Error::other)
+}
