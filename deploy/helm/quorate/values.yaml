@@ -143,6 +143,8 @@ startFromArchive:
   url: ""
   # A revision, or a time with its zone. `quorate archive list URL` shows what there is.
   to: ""
+  # The number of the timeline, if the restore asks for one. 0 lets it choose.
+  timeline: 0
   # Makes watchers read everything again, and compacts the history. Raise it at each further attempt. 0 does neither.
   bumpRevision: 1000000000
 
@@ -201,7 +203,7 @@ metrics:
     scrapeTimeout: 10s
     additionalLabels: {}
     relabelings: []
-  # The alerts of deploy/observe, and these rules.
+  # The alerts of deploy/observe, one for the backup job, and these rules.
   prometheusRule:
     enabled: false
     namespace: ""

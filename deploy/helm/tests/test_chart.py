@@ -56,6 +56,11 @@ class Values(unittest.TestCase):
         self.assertEqual(rendered.count("- alert:"), rules.count("- alert:"))
         self.assertEqual(rendered.count('cluster="default/quorate"'), len(re.findall(r'job="|cluster:\w+:\w+ ', rules)))
 
+    def test_an_alert_covers_the_backup_job(self) -> None:
+        rendered = install("disasterRecovery.enabled=true,metrics.prometheusRule.enabled=true").stdout
+        job = re.search(r'kind: CronJob\nmetadata:\n  name: (".*")', rendered)[1]
+        self.assertIn(f'kube_cronjob_status_last_successful_time{{namespace="default", cronjob={job}}}', rendered)
+
     def test_passwords_are_the_same_at_each_rendering_or_cannot_be_replaced(self):
         def secret(values):
             return next(part for part in install(values).stdout.split("\n---\n") if "kind: Secret" in part)
@@ -65,11 +70,12 @@ class Values(unittest.TestCase):
         self.assertIn("\nimmutable: true\n", secret("replicaCount=3"))
 
     def test_the_restore_from_an_archive_gets_its_point_and_the_credentials_of_the_nodes(self):
-        source = "startFromArchive.enabled=true,startFromArchive.url=s3://b/q,startFromArchive.to=1000000000123"
+        source = "startFromArchive.enabled=true,startFromArchive.url=s3://b/q,startFromArchive.to=1000000000123,startFromArchive.timeline=2"
         rendered = install(f"{source},extraEnvVarsSecret=s3,extraEnvVars[0].name=AWS_REGION,extraVolumeMounts[0].name=key").stdout
         prepare, node = rendered.split("initContainers:")[1].split("containers:")
         for expected in ['TO, value: "1000000000123"', 'BUMP, value: "1000000000"', 'secretRef: {name: "s3"}', "AWS_REGION", "name: key"]:
             self.assertIn(expected, prepare)
+        self.assertIn('TIMELINE, value: "2"', prepare)
         self.assertIn("restore.quorate", node)
 
     def test_every_container_has_one_temporary_directory(self) -> None:
@@ -163,7 +169,7 @@ class Scripts(unittest.TestCase):
         backups = self.folder / "backups"
         older, old, foreign = (backups / name for name in ["q-20010101T000000Z.db", "q-20020101T000000Z.db", "q-by-hand.db"])
         for file in [older, old, foreign]:
-            file.touch()
+            self.run_program("quorate", "snapshot", "save", file, ETCDCTL_USER="root", ETCDCTL_PASSWORD=PASSWORD).check_returncode()
         job = {"BACKUPS": backups, "PREFIX": "q", "KEEP": "2", "ETCDCTL_USER": "root"}
         self.assertNotEqual(self.script("backup", NODES=url, ETCDCTL_PASSWORD="wrong", **job).returncode, 0)
         self.assertTrue(older.exists())
@@ -184,6 +190,15 @@ class Scripts(unittest.TestCase):
         self.assertIn("does not have root's password", self.create_users("that of a new release"))
         self.assertEqual(self.run_program("quorate", "get", "names/ada", **webapp).stdout, "names/ada\nhere\n")
 
+    def test_the_last_backup_of_lost_data_stays(self) -> None:
+        lost = self.folder / "backups/q-20010101T000000Z.db"
+        self.start_node("first", self.url())
+        self.run_program("quorate", "snapshot", "save", lost).check_returncode()
+
+        done = self.script("backup", NODES=self.start_node("second", self.url()), BACKUPS=lost.parent, PREFIX="q", KEEP="1")
+        self.assertEqual(done.returncode, 0, done.stderr)
+        self.assertTrue(lost.exists())
+
     def test_a_point_of_an_archive_is_restored_with_a_higher_revision(self):
         def reported(*command):
             return json.loads(self.run_program("quorate", *command, "-w", "json").stdout)
@@ -199,7 +214,7 @@ class Scripts(unittest.TestCase):
         self.processes.wait_until("the archive has both writes", lambda: has_archived(late))
         peer_url = self.url()
         pod = {"DATA": "second", "POD": "q-0", "FOUNDERS": "1", "PEER_URL": peer_url, "MEMBERS": f"q-0={peer_url}"}
-        done = self.script("prepare", SNAPSHOT=archive, TO=str(early), BUMP="1000", PROBE_URLS=f"{self.url()}/readyz", **pod)
+        done = self.script("prepare", SNAPSHOT=archive, TO=str(early), TIMELINE="1", BUMP="1000", PROBE_URLS=f"{self.url()}/readyz", **pod)
         self.assertEqual(done.returncode, 0, done.stderr)
         self.start_node("second", peer_url)
         self.assertEqual(self.run_program("quorate", "get", "key").stdout, "key\nearly\n")

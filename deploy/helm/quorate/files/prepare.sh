@@ -40,6 +40,6 @@ fi
 # Renamed at the end, so that an interrupted restore is repeated.
 rm -rf "$DATA/restoring"
 quorate snapshot restore "$SNAPSHOT" --data-dir "$DATA/restoring" --name "$POD" ${TO:+--to "$TO" --bump-revision "$BUMP"} \
-    --initial-advertise-peer-urls "$PEER_URL" --initial-cluster "$MEMBERS"
+    ${TIMELINE:+--timeline "$TIMELINE"} --initial-advertise-peer-urls "$PEER_URL" --initial-cluster "$MEMBERS"
 mv "$DATA/restoring" "$DATA/node-1"
 sync "$DATA"

@@ -138,6 +138,9 @@ env:
   {{- else if $archive.enabled }}
   - {name: SNAPSHOT, value: {{ quote $archive.url }}}
   - {name: TO, value: {{ include "quorate.archivePoint" . | quote }}}
+  {{- with $archive.timeline }}
+  - {name: TIMELINE, value: {{ int . | quote }}}
+  {{- end }}
   - {name: BUMP, value: {{ int64 $archive.bumpRevision | quote }}}
   {{- end }}
   {{- if include "quorate.restores" . }}

@@ -42,6 +42,23 @@ kind: PrometheusRule
 spec:
   groups:
     {{- (fromYaml $rules).groups | toYaml | nindent 4 }}
+    {{- if .Values.disasterRecovery.enabled }}
+    {{- $job := printf `{namespace="%s", cronjob="%s-backup"}` (include "quorate.namespace" .) (include "quorate.fullname" .) }}
+    - name: {{ include "quorate.fullname" . }}-backup
+      rules:
+        # The metrics come from kube-state-metrics. A job may run for an hour, and frequent jobs may always have one running.
+        - alert: QuorateBackupsFail
+          expr: >-
+            max(kube_cronjob_status_last_schedule_time{{ $job }})
+            unless max(kube_cronjob_status_last_successful_time{{ $job }}) >= max(kube_cronjob_status_last_schedule_time{{ $job }})
+            unless max(kube_cronjob_status_last_successful_time{{ $job }}) > time() - 600
+          for: 70m
+          labels: {severity: warning, cluster: {{ quote $cluster }}, source: cronjob}
+          annotations:
+            runbook_url: docs/operating/runbooks.md#quoratebackupsfail
+            summary: The backup job has not succeeded for more than an hour after it was due.
+            description: The log or the events of the job's last pod say why. Check the free space on its volume.
+    {{- end }}
     {{- with $rule.rules }}
     - name: {{ include "quorate.fullname" $ }}-extra
       rules: {{- include "quorate.render" (list $ .) | nindent 8 }}
