@@ -542,7 +542,7 @@ impl Node {
             .map(|for_| format!("the disk has been full for {} s", for_.as_secs()));
         let behind = (self.inner.progress.lock()).apply_failure(status.committed_index, status.applied_index);
         let check = |name, failure| Check { name, failure };
-        vec![
+        let mut checks = vec![
             check("running", running),
             check("leader", self.leader_fault().map(str::to_owned)),
             check("caught_up", behind),
@@ -559,7 +559,9 @@ impl Node {
                     .is_cancelled()
                     .then(|| "the node is stopping".to_owned()),
             ),
-        ]
+        ];
+        checks.extend(archiver::empty_cluster::failed_check(self));
+        checks
     }
 
     /// Resolves when the node can no longer run, with the reason.

@@ -40,7 +40,7 @@ async fn an_empty_cluster_serves_only_after_its_archive_is_restored() {
     let mut site = world.site("n", 1);
     site.archive_a_key("").await;
 
-    site.destroy();
+    site.cluster.wipe(0);
     site.start("").await;
     site.cluster.nodes[0].until_logged("its archive has data").await;
     let status = world.output(&site.line("status --check"));
@@ -121,7 +121,7 @@ async fn a_practice_restore_while_production_is_down_is_no_default_and_fences_no
         practice.restore_command()
     ));
     practice.archive_a_key("").await;
-    practice.destroy();
+    practice.cluster.wipe(0);
 
     world.fails(&practice.restore_command(), &["timelines 1 and 2", "--timeline"]);
     let restored = world.run(&format!("{} --timeline 1", practice.restore_command()));
@@ -137,7 +137,7 @@ async fn a_restore_on_the_same_servers_becomes_the_default() {
     let world = World::without_s3();
     let mut site = world.site("n", 1);
     site.archive_a_key("").await;
-    site.destroy();
+    site.cluster.wipe(0);
     world.run(&site.restore_command());
     site.start("").await;
     site.has_archived(site.write("later/", 1).await).await;
