@@ -67,7 +67,7 @@ pub(super) struct Replay<'r, 'a> {
     pub(super) checks_lock_order: bool,
     /// Whether a lease must not end early.
     pub(super) checks_lease_expiry: bool,
-    /// What watches show about the changes.
+    /// What watches and reads show about the changes.
     pub(super) observed: Observed<'a>,
 }
 

@@ -4,4 +4,5 @@ mod bugs;
 mod good;
 mod large;
 mod mutations;
+mod overwritten_write;
 mod simulated;

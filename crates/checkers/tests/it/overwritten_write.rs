@@ -1,0 +1,32 @@
+//! A history from the simulation in which two puts of `r/0` time out, and both take effect. Only the key's version, read 22 revisions
+//! later, shows the first one. No client watches, and clients outside the history create most revisions.
+
+use quorate_checkers::{Report, Settings, Verdict, check, history};
+
+const HISTORY: &str = include_str!("overwritten_write.jsonl");
+
+fn report(lines: &str) -> Report {
+    let settings = Settings {
+        operations_min: 0,
+        strangers: true,
+        ..Settings::default()
+    };
+    check(&history::read(lines.as_bytes()).unwrap(), &settings)
+}
+
+#[test]
+fn an_unacknowledged_write_explains_a_version() {
+    let report = report(HISTORY);
+    assert!(report.passed(), "{report}");
+}
+
+#[test]
+fn a_version_that_no_write_explains_is_a_violation() {
+    // Without the locks and leases, the search is short enough to rule out every explanation.
+    let registers = HISTORY.lines().filter(|line| line.contains(r#""r/"#));
+    let without_first_put: Vec<_> = registers.filter(|line| !line.contains(r#""1-5""#)).collect();
+
+    let report = report(&without_first_put.join("\n"));
+    let mut verdicts = report.checks.iter().map(|check| &check.verdict);
+    assert!(verdicts.any(|verdict| matches!(verdict, Verdict::Violation { explanation } if explanation.contains("version 3"))), "{report}");
+}
