@@ -120,6 +120,8 @@ pub(crate) struct Backend {
     announcement: Mutex<Option<bytes::Bytes>>,
     member_id: AtomicU64,
     cluster_id: AtomicU64,
+    /// The ids in the member list that it reported when it was last healthy.
+    pub members: Mutex<Vec<u64>>,
     epoch: Instant,
     /// How to connect to it.
     pub dial: Dial,
@@ -150,6 +152,7 @@ impl Backend {
             announcement: Mutex::new(None),
             member_id: AtomicU64::new(0),
             cluster_id: AtomicU64::new(0),
+            members: Mutex::default(),
             epoch: now,
             dial,
         })

@@ -5,6 +5,10 @@
 //! largest number of seeds. Another cluster takes over if it has a majority of the seeds and no node of the chosen one
 //! responds, or if the chosen one has neither a seed nor a node that is up. A node's cluster id is compared before its
 //! first successful health check counts, so nodes of other clusters never get a request.
+//!
+//! Cluster ids can follow from the flags. If a cluster has moved and its old machines start with empty disks, they form a
+//! second one with the same id. Nodes that have no member in common with the chosen cluster are therefore excluded too,
+//! until none of its nodes responds.
 
 use parking_lot::Mutex;
 
@@ -22,16 +26,50 @@ struct Choice {
     id: Option<u64>,
     /// Whether a healthy node has confirmed a choice.
     is_confirmed: bool,
+    /// The member ids that a healthy node of this cluster has last reported.
+    members: Vec<u64>,
 }
 
 impl Choice {
     fn set(&mut self, id: Option<u64>) {
+        if self.id != id {
+            self.members.clear();
+        }
         if std::mem::replace(&mut self.id, id) != id
             && let Some(id) = id
         {
             tracing::info!(cluster_id = %format_args!("{id:x}"), "cluster chosen");
         }
         self.is_confirmed &= id.is_some();
+    }
+
+    /// Whether a node with the chosen cluster id lists one of the known members. `None` if there is nothing to compare.
+    fn shares_member_with(&self, backend: &Backend) -> Option<bool> {
+        let listed = backend.members.lock();
+        if backend.cluster_id() != self.id || listed.is_empty() || self.members.is_empty() {
+            return None;
+        }
+        Some(listed.iter().any(|id| self.members.contains(id)))
+    }
+
+    /// Lets a cluster with the same id take over if no node of the chosen one responds.
+    fn review_members<'a>(&mut self, mut backends: impl Iterator<Item = &'a Backend> + Clone) {
+        let has_survivor = backends.clone().any(|backend| {
+            let responds = backend.last_check().is_none_or(|check| check.has_response);
+            self.shares_member_with(backend) == Some(true) && (responds || backend.state().0 != State::Down)
+        });
+        if has_survivor {
+            return;
+        }
+
+        let successor = backends.find(|backend| {
+            self.shares_member_with(backend) == Some(false)
+                && backend.last_check().is_some_and(|check| check.good)
+        });
+        if let Some(successor) = successor {
+            tracing::warn!(backend = %successor.addr, "switching to a cluster with the same id and other members");
+            self.members.clone_from(&successor.members.lock());
+        }
     }
 }
 
@@ -57,7 +95,10 @@ impl Cluster {
             choice.set(Some(id));
         }
         choice.is_confirmed |= choice.id == Some(id);
-        judge(backend, choice.id, is_new_id) || is_new_id
+        if choice.id == Some(id) && choice.shares_member_with(backend) != Some(false) {
+            choice.members.clone_from(&backend.members.lock());
+        }
+        judge(backend, &choice, is_new_id) || is_new_id
     }
 
     /// Reviews the choice, and excludes the nodes of other clusters. `backends` yields each backend and whether it comes
@@ -91,9 +132,10 @@ impl Cluster {
         if !is_kept {
             choice.set(favorite);
         }
+        choice.review_members(backends.clone().map(|(backend, _)| backend));
 
         for (backend, _) in backends {
-            judge(backend, choice.id, false);
+            judge(backend, &choice, false);
         }
     }
 }
@@ -104,9 +146,10 @@ fn count(seeds: &[Option<u64>], id: u64) -> usize {
 }
 
 /// Excludes a node of another cluster, or admits it again. Returns whether this changed its state.
-fn judge(backend: &Backend, served: Option<u64>, is_new_id: bool) -> bool {
-    let (reported, served) = match (backend.cluster_id(), served) {
-        (Some(reported), Some(served)) if reported != served => (reported, served),
+fn judge(backend: &Backend, choice: &Choice, is_new_id: bool) -> bool {
+    let has_other_members = choice.shares_member_with(backend) == Some(false);
+    let (reported, served) = match (backend.cluster_id(), choice.id) {
+        (Some(reported), Some(served)) if reported != served || has_other_members => (reported, served),
         _ => return backend.set_foreign(false),
     };
     let changed = backend.set_foreign(true);
@@ -115,6 +158,7 @@ fn judge(backend: &Backend, served: Option<u64>, is_new_id: bool) -> bool {
             backend = %backend.addr,
             cluster_id = %format_args!("{reported:x}"),
             served = %format_args!("{served:x}"),
+            has_other_members,
             "the node belongs to another cluster: sending it no requests. That cluster takes over once it has most of the \
              seeds and no node of the served one responds"
         );

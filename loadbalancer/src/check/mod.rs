@@ -155,6 +155,7 @@ pub(crate) async fn watch(
                 until_identify -= 1;
             } else if let Some(id) = identify(&backend.dial, timing.timeout, &login).await {
                 until_identify = IDENTIFY_EVERY;
+                *backend.members.lock() = id.members;
                 let judged = cluster.reported(&backend, id.cluster, is_seed);
                 if backend.set_member_id(id.member) || judged {
                     changed.notify_one();
@@ -169,12 +170,14 @@ pub(crate) async fn watch(
 }
 
 /// The ids that a node reports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Identity {
     /// The backend's member id.
     pub member: u64,
     /// The id of its cluster; 0 if not reported.
     pub cluster: u64,
+    /// The ids of all members that it knows.
+    pub members: Vec<u64>,
 }
 
 /// Asks a node for its ids. `None` if it does not report them.
@@ -185,6 +188,7 @@ pub(crate) async fn identify(dial: &Dial, timeout: Duration, login: &Login) -> O
         .map(|header| Identity {
             member: header.member_id,
             cluster: header.cluster_id,
+            members: answer.members.iter().map(|member| member.id).collect(),
         })
         .filter(|id| id.member != 0)
 }

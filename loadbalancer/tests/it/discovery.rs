@@ -289,6 +289,34 @@ async fn a_cluster_with_most_seeds_takes_over_only_from_one_that_is_down() {
 }
 
 #[tokio::test]
+async fn a_cluster_with_the_same_id_and_other_members_is_another_cluster() {
+    let only = |id| Members::new(Mutex::new(vec![(id, Vec::new())]));
+    let moved = member_of(0xa, 4, &only(4)).await;
+    let wiped = member_of(0xa, 1, &only(1)).await;
+    let rig = Rig::nodes(&[&moved]).await;
+
+    rig.names.set("nodes", [wiped.addr, moved.addr]);
+    rig.until(Kind::Node, "one up, one wrong", |pool| {
+        pool.usable == 1 && pool.backends.iter().any(|b| b.state == State::WrongCluster)
+    })
+    .await;
+    let client = rig.http2().await;
+    for _ in 0..4 {
+        assert_eq!(client.call("/etcdserverpb.KV/Put", "x").await.status, "0");
+    }
+    assert_eq!(wiped.count(), 0);
+
+    moved.kill();
+    rig.until(Kind::Node, "the other cluster takes over", |pool| {
+        let address = wiped.addr.to_string();
+        pool.backends
+            .iter()
+            .any(|b| b.address == address && b.state == State::Up)
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_seed_without_a_quorum_leads_to_the_other_members() {
     let members = Members::default();
     let cut_off = member_of(0xa, 1, &members).await;
