@@ -292,6 +292,7 @@ fn json() {
         protocol_min: 1,
     };
     let hello = Hello {
+        predecessors: Vec::new(),
         speaks,
         instance: 5,
         seen,
@@ -394,7 +395,7 @@ fn cluster_configs_and_large_copies() {
         has_followed: true,
         fallback: Some(80),
         is_forcing: true,
-        disputed: None,
+        ..ClusterConfig::default()
     };
     golden.json("Charter", &cluster_config);
     let cluster_config = Bytes::from_static(br#"{"serial":1}"#);
