@@ -398,6 +398,11 @@ impl Machine {
         self.promise = Arc::default();
     }
 
+    /// Replaces only the store while no process runs.
+    pub(crate) fn restore_store(&mut self, disks: Disks) {
+        self.store = disks.store;
+    }
+
     /// Empties the disks while no process runs.
     pub(crate) fn wipe(&mut self) {
         self.restore_disks(Disks::empty());

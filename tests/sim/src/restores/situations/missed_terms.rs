@@ -5,6 +5,7 @@ use tokio::time::{Instant, sleep};
 
 use super::PROBE_PAUSE;
 use crate::{
+    host::Disks,
     net::Host,
     restores::{Checked, DEADLINE, World, setup::NO_SNAPSHOTS},
 };
@@ -26,13 +27,16 @@ impl World {
             self.make_leader(*host).await?;
         }
 
-        self.catch_up_and_crash(absent).await?;
+        let before_catching_up = self.servers[absent].borrow().machine.copy_disks();
         self.start_members().await?;
-        self.check_majority_status().await?;
 
-        // The returned member gets the longest log, so only it can win the last election.
+        // Logs are compared at the lower commit index, so one member stays at an entry from before the crash.
         self.stop(&[others[0]]).await?;
         self.check_majority_serves().await?;
+        self.inject(|| self.crash_before_store_sync(absent, before_catching_up))?;
+        self.start(absent);
+        self.check_majority().await?;
+
         self.inject(|| self.crash(others[1]))?;
         self.start(others[0]);
         self.check_majority().await
@@ -52,14 +56,14 @@ impl World {
         Err(format!("node {host} does not take over the leadership"))
     }
 
-    async fn catch_up_and_crash(&self, host: Host) -> Checked {
-        // A stalled store could not install a snapshot.
-        let uses_log = self.setup.cluster.snapshot_count == NO_SNAPSHOTS;
-        self.servers[host].borrow().machine.stall_store(uses_log);
-        self.start_members().await?;
+    /// Kills a node whose store has synced nothing since `earlier`. Stalling the store is not enough for that, because in the simulation
+    /// a comparison of hashes writes it too.
+    fn crash_before_store_sync(&self, host: Host, earlier: Disks) {
+        self.crash(host);
 
-        self.inject(|| self.crash(host))?;
-        self.servers[host].borrow().machine.stall_store(false);
-        Ok(())
+        // With snapshots, the store was synced before the log was purged.
+        if self.setup.cluster.snapshot_count == NO_SNAPSHOTS {
+            self.servers[host].borrow_mut().machine.restore_store(earlier);
+        }
     }
 }

@@ -13,6 +13,9 @@ impl World {
         let old_hosts = self.member_hosts();
         self.move_members(&old_hosts).await?;
 
+        // A founder that receives one of the last calls for its former member rightly creates no cluster.
+        self.pause(1_000..2_000).await;
+
         if self.percent(20) {
             self.start_practice_recovery(self.member_hosts()[0], old_hosts[0])
                 .await?;
