@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use openraft::metrics::RaftServerMetrics;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::{
     control::ControlClient,
@@ -31,6 +32,7 @@ pub(crate) struct Releases {
     metrics: Roles,
     client: ControlClient,
     versions: Arc<Mutex<Versions>>,
+    recheck: Arc<Notify>,
 }
 
 impl Releases {
@@ -42,6 +44,7 @@ impl Releases {
             metrics: Roles::of(raft),
             client,
             versions: Arc::new(Mutex::new(Versions::new(protocol))),
+            recheck: Arc::default(),
         }
     }
 
@@ -78,9 +81,13 @@ impl Releases {
             self.versions.lock().has_asked(others(&metrics).map(|(id, _)| id))
         };
         if !is_asked {
-            let round = self.round().await;
-            self.versions.lock().record(round);
+            self.ask_all().await;
         }
+    }
+
+    /// Has the members asked again soon, because one may have gone back to an earlier release.
+    pub(crate) fn recheck(&self) {
+        self.recheck.notify_one();
     }
 
     /// Asks the members until none is behind this node, and once more under each new leader: a member may have gone back in the
@@ -92,15 +99,30 @@ impl Releases {
             let leader = metrics.borrow_and_update().current_leader;
             let is_new = leader.is_some() && std::mem::replace(&mut asked_under, leader) != leader;
             if is_new || self.lowest() < self.protocol {
-                let round = self.round().await;
-                self.versions.lock().record(round);
+                self.ask_all().await;
             }
             if self.lowest() < self.protocol {
                 tokio::time::sleep(ROUND_PAUSE).await;
-            } else if metrics.changed().await.is_err() {
-                return;
+                continue;
+            }
+
+            tokio::select! {
+                biased;
+                changed = metrics.changed() => if changed.is_err() {
+                    return;
+                },
+                () = self.recheck.notified() => {
+                    self.ask_all().await;
+                    // Clients cause these rounds, so their rate is limited.
+                    tokio::time::sleep(ROUND_PAUSE).await;
+                }
             }
         }
+    }
+
+    async fn ask_all(&self) {
+        let round = self.round().await;
+        self.versions.lock().record(round);
     }
 
     async fn round(&self) -> BTreeMap<u64, Option<u32>> {

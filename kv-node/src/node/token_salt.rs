@@ -18,6 +18,8 @@ impl Node {
         if !self.needs_token_salt() {
             return None;
         }
+        // Nothing else reports that a follower has gone back to an earlier release.
+        self.inner.releases.recheck();
         Some(
             self.shared_token_salt()
                 .unwrap_or_else(|| self.authenticator().local_salt()),
