@@ -1,6 +1,7 @@
 //! `snapshot save|status|restore|prune`: saves, checks, restores and deletes backups. Backups are databases of
 //! etcd, so `etcdutl` can read them, and etcd's own can be restored here.
 
+mod files;
 mod member;
 mod prune;
 mod remote;
@@ -9,21 +10,18 @@ mod save;
 mod source;
 mod status;
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use kv_backup::{Backup, BackupError, internals::Origin};
+use kv_backup::{Backup, internals::Origin};
 use kv_process::{errln, plain::Plain};
 
-use super::{
-    archive::ReadFlags,
-    commands::Outcome,
-    exit::{Exit, Failure},
-    global::Global,
-};
+use super::{archive::ReadFlags, commands::Outcome, exit::Failure, global::Global};
+use files::{beside, put_in_place};
+pub(super) use files::{suggest_tmpdir, temporary_file, unreadable, unwritable};
 use restore::{RESTORE_HELP, Restore};
 pub(super) use save::{download, save_silently};
 
@@ -109,65 +107,4 @@ pub(super) fn progress(step: &'static str) -> ProgressBar {
         Ok(style) => bar.with_style(style),
         Err(_) => bar,
     }
-}
-
-/// The name of a file that is not complete yet.
-fn beside(file: &Path, ending: &str) -> PathBuf {
-    let mut name = file.as_os_str().to_owned();
-    name.push(".");
-    name.push(ending);
-    name.into()
-}
-
-/// Renames a complete file, so that a power failure leaves either the old file or the new one.
-fn put_in_place(new: &Path, file: &Path) -> Result<(), Failure> {
-    let renamed = fs::rename(new, file).and_then(|()| sync_parent(file));
-    renamed.map_err(|error| unwritable(file, &error))
-}
-
-/// Makes the name of a file durable.
-fn sync_parent(file: &Path) -> io::Result<()> {
-    let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
-    File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
-}
-
-pub(super) fn unreadable(file: &Path, error: BackupError) -> Failure {
-    let what = format!("{}: {error}", file.display());
-    let hint = match error {
-        BackupError::Io(_) => "check the path and its permissions",
-        BackupError::Damaged(what) if what.contains("hash") => {
-            "use another backup; if there is none, `snapshot restore --skip-hash-check` restores what can be read"
-        }
-        _ => "create a backup with `snapshot save`, and do not modify it",
-    };
-    Failure::new(Exit::Other, what, hint)
-}
-
-const UNWRITABLE_HINT: &str = "choose a path with enough free space that this user can write to";
-
-pub(super) fn unwritable(path: &Path, error: &io::Error) -> Failure {
-    let what = format!("{} cannot be written: {error}", path.display());
-    Failure::new(Exit::Other, what, UNWRITABLE_HINT)
-}
-
-/// A new file in this directory, of which nothing is left afterwards.
-pub(super) fn temporary_file(dir: &Path) -> Result<File, Failure> {
-    kv_archive::scratch_file(dir).map_err(|error| {
-        // The error begins with the directory.
-        let what = format!("cannot create a temporary file in {error}");
-        Failure::new(Exit::Other, what, UNWRITABLE_HINT)
-    })
-}
-
-/// Replaces the hint of a failed write to the system's temporary directory, which no argument selects.
-pub(super) fn suggest_tmpdir(mut failure: Failure) -> Failure {
-    if is_unwritable(&failure) {
-        failure.hint = "set TMPDIR to a directory with enough free space that this user can write to".into();
-    }
-    failure
-}
-
-/// Whether a failure was made by [`unwritable`] or [`temporary_file`].
-fn is_unwritable(failure: &Failure) -> bool {
-    failure.hint == UNWRITABLE_HINT
 }

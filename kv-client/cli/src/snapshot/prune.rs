@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use kv_backup::{BackupError, etcd::Database, internals::supersedes};
 use kv_process::{errln, plain::Plain};
 
-use super::{beside, unreadable, unwritable};
+use super::files::{beside, sync_parent, unreadable, unwritable};
 use crate::{
     commands::Outcome,
     exit::{Exit, Failure},
@@ -112,7 +112,7 @@ fn delete_or_mark(older: &Verified<'_>, newer: &Verified<'_>) -> Result<(), Fail
     }
 
     let marker = beside(older.path, MARKER);
-    let marked = File::create_new(&marker).and_then(|_| super::sync_parent(&marker));
+    let marked = File::create_new(&marker).and_then(|_| sync_parent(&marker));
     marked.map_err(|error| unwritable(&marker, &error))?;
     errln!("warning: keeping {shown} until you delete it: it may contain writes that later backups lack");
     Ok(())
