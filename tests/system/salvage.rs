@@ -1,6 +1,9 @@
 //! `quorate salvage` on the directories of real nodes, and clusters that are restored from its backups.
 
 mod incomplete;
+mod permissions;
+mod pruning;
+mod tokens;
 
 use std::{
     collections::BTreeMap,

@@ -57,6 +57,14 @@ fn names(dir: &Path) -> Vec<String> {
         .collect()
 }
 
+/// Checks that a failed restore has left only its empty mark, and removes the directory.
+fn remove_marked(data_dir: &Path) {
+    let mark = data_dir.join("restore.quorate.part");
+    assert_eq!(fs::read(&mark).unwrap(), b"");
+    fs::remove_file(mark).unwrap();
+    fs::remove_dir(data_dir).unwrap();
+}
+
 #[test]
 fn a_packed_or_piped_backup_gives_the_same_as_the_plain_file() {
     let dir = tempfile::tempdir().unwrap();
@@ -89,7 +97,7 @@ fn a_packed_or_piped_backup_gives_the_same_as_the_plain_file() {
 }
 
 #[test]
-fn any_other_file_is_named_and_leaves_nothing_behind() {
+fn any_other_file_is_named_and_leaves_only_a_mark() {
     let plain = backup();
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
@@ -115,13 +123,11 @@ fn any_other_file_is_named_and_leaves_nothing_behind() {
         (gzip(&changed), "its hash does not match"),
     ] {
         fs::write(dir.join("file"), bytes).unwrap();
-        for command in [
-            &["status", "file"][..],
-            &["restore", "file", "--data-dir=new/data"],
-        ] {
+        for command in [&["status", "file"][..], &["restore", "file", "--data-dir=new"]] {
             run(dir, &[&["snapshot"], command].concat(), io::empty()).assert_failure(1, cause);
-            assert_eq!(names(dir), ["file"]);
         }
+        remove_marked(&dir.join("new"));
+        assert_eq!(names(dir), ["file"]);
     }
 }
 
@@ -143,8 +149,9 @@ fn endless_input_and_bombs_do_not_fill_the_disk() {
         for command in ["status", "restore"] {
             let input = beginning.as_slice().chain(io::repeat(0));
             run(dir, &["snapshot", command, "/dev/stdin"], input).assert_failure(1, cause);
-            assert_eq!(names(dir), [""; 0]);
         }
+        remove_marked(&dir.join("default.quorate"));
+        assert_eq!(names(dir), [""; 0]);
     }
 }
 

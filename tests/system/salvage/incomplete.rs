@@ -61,11 +61,18 @@ impl Rig {
     }
 
     fn status_of(&self, backup: &str) -> Value {
-        serde_json::from_str(&self.run(&format!("snapshot status {backup} -w json"))).unwrap()
+        let output = self.output(&format!("snapshot status {backup} -w json"));
+        let status: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert_eq!(
+            output.status.success(),
+            status["incomplete"].is_null(),
+            "{output:?}"
+        );
+        status
     }
 
     /// The sorted names in a directory.
-    fn names(&self, dir: &str) -> Vec<String> {
+    pub(super) fn names(&self, dir: &str) -> Vec<String> {
         let entries = fs::read_dir(self.path(dir)).into_iter().flatten();
         let mut names: Vec<String> = entries
             .map(|entry| entry.unwrap().file_name().into_string().unwrap())
@@ -167,6 +174,32 @@ async fn no_node_starts_on_an_interrupted_restore() {
 }
 
 #[tokio::test]
+async fn no_node_starts_after_a_rejected_restore() {
+    let rig = Rig::new();
+    let mut node = rig.start("data", "").await;
+    rig.run("put a 1");
+    rig.run("snapshot save out.db");
+    node.kill();
+    let backup = fs::read(rig.path("out.db")).unwrap();
+    fs::write(rig.path("short.db"), &backup[..backup.len() / 2]).unwrap();
+
+    for arguments in [
+        "short.db",
+        "missing.db --must-exist",
+        "out.db --to 1",
+        "out.db --name typo --initial-cluster n=http://127.0.0.1:1",
+    ] {
+        let _ = fs::remove_dir_all(rig.path("new"));
+        let rejected = rig.output(&format!("snapshot restore {arguments} --data-dir new"));
+        assert!(rejected.stderr_text().contains("no node starts"), "{rejected:?}");
+        rig.node_refuses("new", "").await;
+    }
+
+    let _node = rig.restore("new").await;
+    assert_eq!(rig.run("get a"), "a\n1\n");
+}
+
+#[tokio::test]
 async fn no_node_starts_on_an_interrupted_recovery() {
     let rig = Rig::new();
     let mut nodes = rig.start_pair().await;
@@ -200,7 +233,7 @@ async fn every_reader_of_a_partial_backup_says_so() {
         "{mark}"
     );
     let warning = "this backup is incomplete";
-    rig.warns("snapshot status out.db", warning);
+    rig.refuses("snapshot status out.db", warning);
     rig.warns("snapshot restore out.db --data-dir restored", warning);
     let node = rig.start("restored", "").await;
     assert!(node.log().contains(warning), "{}", node.log());
@@ -251,7 +284,7 @@ async fn the_target_of_an_unfinished_migration_does_not_pass_for_complete() {
     let why = "had not reached revision 3";
     rig.refuses("recover data --lost b --into new --yes", why);
     assert_eq!(rig.salvage("data", 3)["unnamed_keys"], true);
-    rig.warns("snapshot status out.db", why);
+    rig.refuses("snapshot status out.db", why);
 
     for node in &mut nodes {
         node.start_again();
@@ -285,7 +318,7 @@ async fn a_cluster_that_starts_empty_keeps_the_backups_of_the_lost_one() {
 
 #[tokio::test]
 async fn a_cluster_whose_disk_was_put_back_keeps_the_backup_of_its_lost_writes() {
-    // With the first number, it is behind the backup when the schedule resumes. With the second, it has passed it.
+    // With the first number, it is behind the backup when the schedule resumes. With the second, it has passed and compacted it.
     for writes_unseen in [0, 2] {
         let rig = Rig::new();
         fs::create_dir(rig.path("backups")).unwrap();
@@ -307,6 +340,7 @@ async fn a_cluster_whose_disk_was_put_back_keeps_the_backup_of_its_lost_writes()
         rig.rename("image", "data");
         let mut node = rig.start("data", "").await;
         (0..writes_unseen).for_each(|_| drop(rig.run("put a 2")));
+        rig.run(&format!("compact {} --physical", 2 + writes_unseen));
         node.terminate(DEADLINE).await;
         let node = rig.start_with_schedule().await;
         node.until_logged("so they are never deleted").await;

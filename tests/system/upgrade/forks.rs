@@ -123,7 +123,8 @@ fn backups_of_an_earlier_build_keep_their_lineage_and_incomplete_mark() {
                 .args(["snapshot", "status", "-w", "json"])
                 .arg(file)
                 .run();
-            let status = serde_json::from_str(&status.into_result().unwrap()).unwrap();
+            assert_eq!(status.status.success(), line["answer"]["incomplete"].is_null());
+            let status = serde_json::from_slice(&status.stdout).unwrap();
             assert_eq!(difference(&line["answer"], &status), None);
         }
     }

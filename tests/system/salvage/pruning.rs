@@ -1,0 +1,73 @@
+//! `snapshot prune` keeps the last backup of data that a cluster has lost.
+
+use std::{fs, process::Command};
+
+use super::Rig;
+use crate::harness::{DEADLINE, Execute};
+
+impl Rig {
+    /// Writes a key, compacts all earlier revisions, and saves a backup.
+    fn write_and_save(&self, name: &str) {
+        let put: serde_json::Value = serde_json::from_str(&self.run("put a 1 -w json")).unwrap();
+        self.run(&format!("compact {} --physical", put["header"]["revision"]));
+        fs::create_dir_all(self.path("backups")).unwrap();
+        self.run(&format!("snapshot save backups/{name}.db"));
+    }
+
+    /// Keeps one backup, and returns the names of the remaining files.
+    fn prune(&self) -> Vec<String> {
+        let mut backups = self.names("backups");
+        backups.retain(|name| name.ends_with(".db"));
+        self.run(&format!(
+            "snapshot prune --keep 1 backups/{}",
+            backups.join(" backups/")
+        ));
+        self.names("backups")
+    }
+}
+
+#[tokio::test]
+async fn the_last_backup_before_a_rollback_or_a_wipe_stays() {
+    let rig = Rig::new();
+    let mut node = rig.start("data", "").await;
+    rig.write_and_save("1");
+    node.terminate(DEADLINE).await;
+    let mut copy = Command::new("cp");
+    copy.args(["-a", "data", "image"])
+        .current_dir(&rig.dir)
+        .run()
+        .assert_success();
+
+    let mut node = rig.start("data", "").await;
+    rig.write_and_save("2");
+    assert_eq!(rig.prune(), ["2.db"], "a restart loses nothing");
+    node.kill();
+
+    // The same lineage passes the revision of the backup, and compacts it.
+    let mut node = rig.start("image", "").await;
+    rig.run("put a 2");
+    rig.write_and_save("3");
+    rig.write_and_save("4");
+    assert_eq!(rig.prune(), ["2.db", "2.db.keep", "4.db"]);
+    node.kill();
+
+    let _node = rig.start("empty", "").await;
+    rig.write_and_save("5");
+    rig.write_and_save("6");
+    assert_eq!(rig.prune(), ["2.db", "2.db.keep", "4.db", "4.db.keep", "6.db"]);
+}
+
+#[tokio::test]
+async fn only_another_intact_backup_supersedes_one() {
+    let rig = Rig::new();
+    let _node = rig.start("data", "").await;
+    rig.write_and_save("1");
+    rig.write_and_save("2");
+    let mut damaged = fs::read(rig.path("backups/2.db")).unwrap();
+    *damaged.last_mut().unwrap() ^= 1;
+    fs::write(rig.path("backups/2.db"), damaged).unwrap();
+    std::os::unix::fs::symlink("1.db", rig.path("backups/latest.db")).unwrap();
+
+    rig.run("snapshot prune --keep 1 backups/1.db ./backups/1.db");
+    assert_eq!(rig.prune(), ["1.db", "2.db", "latest.db"]);
+}
