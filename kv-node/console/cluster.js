@@ -78,7 +78,7 @@ export function open(root, app) {
       load.update(app);
       ranking(parts.busiest, report.busiest.map(({ prefix, writes_per_s }) => ({ name: prefix, weight: writes_per_s, figure: `${number(writes_per_s)} writes/s` })), keyLink);
       const hidden = report.hides_busiest && "Requires the root role.";
-      put(parts.busiest, "data-empty", hidden || (report.leader === null ? "Unknown without a leader." : "No writes at the moment."));
+      put(parts.busiest, "data-empty", report.leader === null ? "Unknown without a leader." : hidden || "No writes at the moment.");
     },
   };
 }
