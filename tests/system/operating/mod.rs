@@ -1,4 +1,6 @@
-//! What the manual tells operators: the first cluster, the file for browsers, and the runbooks.
+//! What the manual tells operators: the first cluster, its recovery, the file for browsers, and the runbooks.
+
+mod status;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -23,27 +25,83 @@ fn is_installed(program: &'static str, version: &str) -> bool {
     need.is_met(Command::new(program).arg(version).output().is_ok())
 }
 
+/// Runs a script in this directory, and returns its output.
+async fn run_script(name: &str, arguments: &[&str]) -> String {
+    let dir = tempfile::tempdir().unwrap();
+    let programs = quorate_dir();
+    let mut args = vec![
+        format!("--chdir={}", dir.path().display()),
+        format!("PATH={}:{}", programs.display(), std::env::var("PATH").unwrap()),
+        "bash".to_owned(),
+        format!("{REPOSITORY}/tests/system/operating/{name}"),
+        free_ports(4).to_string(),
+    ];
+    args.extend(arguments.iter().map(ToString::to_string));
+
+    let mut script = Process::start_program("env".as_ref(), "three-servers", dir.path(), args);
+    let status = script.wait_for_exit(DONE_WITHIN).await;
+    let log = script.log();
+    assert!(status.success(), "{log}");
+    log
+}
+
 #[tokio::test]
 async fn three_servers_are_set_up_as_the_manual_says() {
     if !is_installed("openssl", "version") || !is_installed("curl", "--version") {
         return;
     }
-    let dir = tempfile::tempdir().unwrap();
-    let programs = quorate_dir();
-    let args = vec![
-        format!("--chdir={}", dir.path().display()),
-        format!("PATH={}:{}", programs.display(), std::env::var("PATH").unwrap()),
-        "bash".to_owned(),
-        format!("{REPOSITORY}/tests/system/operating/three_servers.sh"),
-        free_ports(4).to_string(),
-    ];
-    let mut script = Process::start_program("env".as_ref(), "three-servers", dir.path(), args);
-    let status = script.wait_for_exit(DONE_WITHIN).await;
-    let log = script.log();
-    assert!(status.success(), "{log}");
+    let log = run_script("three_servers.sh", &[]).await;
     assert!(log.contains("3 voters"), "{log}");
     let reads = log.lines().filter(|line| *line == "hello");
     assert_eq!(reads.count(), 2, "from the cluster and its backup: {log}");
+}
+
+#[tokio::test]
+async fn three_servers_are_recovered_with_a_certificate_only_root() {
+    run_script("recovery.sh", &["certificates", "restore_drill", "lost_quorum"]).await;
+}
+
+#[tokio::test]
+async fn three_servers_are_recovered_with_passwords() {
+    run_script(
+        "recovery.sh",
+        &["passwords", "restore_drill", "fork_keeping_majority"],
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn every_restore_procedure_works_with_users() {
+    for login in ["certificates", "passwords"] {
+        run_script(
+            "recovery.sh",
+            &[
+                login,
+                "lost_disk",
+                "restore_backup",
+                "salvage_and_restore",
+                "disk_snapshots",
+                "dead_machine",
+            ],
+        )
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn every_rescue_procedure_works_with_users() {
+    for login in ["certificates", "passwords"] {
+        run_script(
+            "recovery.sh",
+            &[
+                login,
+                "lost_quorum",
+                "fork_keeping_majority",
+                "fork_keeping_minority",
+            ],
+        )
+        .await;
+    }
 }
 
 #[test]

@@ -1,0 +1,221 @@
+#!/usr/bin/env bash
+# Runs the manual's recovery procedures on the servers of docs/start/three-servers.md, with authentication enabled:
+#
+#     recovery.sh FIRST-OF-FOUR-PORTS certificates|passwords PROCEDURE…
+#
+# Run it in an empty directory, with quorate in PATH. Each procedure is a function below that leaves three healthy voters.
+# shellcheck disable=SC2317 # The arguments name the functions.
+set -Eeuo pipefail
+
+# shellcheck source=tests/system/operating/servers.sh
+source "$(dirname "$0")/servers.sh"
+overrides=(QUORATE_BCRYPT_COST=4 QUORATE_ELECTION_TIMEOUT=2000)
+login=$2
+manual=$repository/docs/operating
+data=/var/lib/private/quorate
+
+# block FILE TEXT: the first block of commands that contains the text.
+block() { blocks sh <"$1" | grep -zF -- "$2" | sed -zn 1p | tr -d '\0'; }
+
+# quoted FILE START: the first command in backquotes that begins like this.
+quoted() { grep -o "\`$2[^\`]*\`" "$1" | sed -n 1p | tr -d '`'; }
+
+# follow 'NUMBER…' FILE TEXT: runs a block on these servers, or on your machine if there are none.
+follow() {
+    local commands
+    commands=$(block "$2" "$3")
+    if [ -n "$1" ]; then on_servers "$1" "$commands"; else on_your_machine "$commands"; fi
+}
+
+# until_shows TEXT COMMAND…: repeats a command until it prints the text, and leaves its output in the file `shown`.
+until_shows() {
+    local deadline=$((SECONDS + 120))
+    until { "${@:2}" &>"$top/shown" || true; } && grep -qF -- "$1" "$top/shown"; do
+        if [ $SECONDS -gt $deadline ]; then
+            echo "${*:2} does not show '$1':" | cat - "$top/shown" >&2
+            return 1
+        fi
+        sleep 0.5
+    done
+}
+
+url() { echo "https://127.0.0.$1:$port"; }
+stop() { on_servers "$1" 'systemctl stop quorate-node'; }
+start() { on_servers "$1" 'systemctl start quorate-node'; }
+replace_disk() { follow "$1" "$manual/disks.md" 'unless the disk is new'; }
+has() { [ "$(quorate get "$1" --print-value-only)" = "$2" ]; }
+
+# Slow disks on a busy machine are warnings, so this does not use --check.
+health() { quorate status -w simple 2>&1 | cut -d, -f2,3 | sed 's/impaired/healthy/' | sort | tr -d '\n' | sed 's/.*/[& ]/'; }
+
+learners() { echo "[$(quorate member list -w simple | sed 's/.* //' | xargs)]"; }
+
+until_healthy() {
+    # Polling the status would make the members probe their links, which starves unoptimized builds with TLS.
+    until_shows '[false false false]' learners
+    until_shows 'all respond' eval 'quorate endpoint health && echo all respond'
+    until_shows '[ leader, healthy voter, healthy voter, healthy ]' health
+    has greeting hello
+}
+
+set_up() {
+    follow '' "$page" 'quorate certs'
+    follow '1 2 3' "$page" useradd
+    follow '1 2 3' "$page" 'systemctl enable'
+    follow '' "$page" 'export ETCDCTL_ENDPOINTS'
+
+    if [ "$login" = certificates ]; then
+        follow '' "$manual/authentication.md" --no-password
+        return
+    fi
+    follow '' "$manual/authentication.md" root:PASSWORD
+    quorate auth enable
+    # This certificate names no user, so only the password grants anything.
+    export ETCDCTL_USER=root:PASSWORD ETCDCTL_CERT=$top/certs/client.pem ETCDCTL_KEY=$top/certs/client-key.pem
+}
+
+# rescue NUMBER FIRST: copies the writes in that server's old directory into the cluster.
+rescue() {
+    local step command spare
+    for step in salvage 'snapshot restore' node get history; do
+        command=$(quoted "$manual/disks.md" "quorate $step" | sed "s#OLD_DIR#$data.old#; s/FIRST/$2/")
+        if [ "$step" = node ]; then
+            on_servers "$1" "$command &"
+            spare=$!
+        else
+            on_servers "$1" "$command"
+        fi
+    done
+    kill "$spare"
+    wait "$spare"
+
+    command=$(quoted "$manual/disks.md" 'quorate import')
+    on_servers "$1" "$command --yes; rm -r spare fork.db fork.json"
+}
+
+start_recovered() {
+    follow 1 "$manual/recovery.md" 'mv -T'
+    until_shows '1 voter' quorate status --endpoints "$(url 1)"
+}
+
+restore_servers() {
+    local number command
+    follow '1 2 3' "$manual/backups.md" 'systemctl stop'
+    for number in 1 2 3; do
+        cp backup.db "127.0.0.$number/home"
+        command=$(block "$manual/backups.md" '--name n1' | sed "/--name n1/ { s/n1/n$number/; s/0\.1:/0.$number:/; }")
+        on_servers "$number" "$command"
+    done
+    start '1 2 3'
+}
+
+# Leaves all nodes stopped, and the key only on n1.
+roll_back_majority() {
+    stop '1 2 3'
+    on_servers '2 3' "cp -a $data $data.snapshot"
+    start '1 2 3'
+    until_healthy
+    quorate put "$1" n1 --endpoints "$(url 1)"
+    stop '1 2 3'
+    on_servers '2 3' "rm -r $data; mv $data.snapshot $data"
+}
+
+# Leaves a key with this prefix on each side, and the status of n1 in the file `forked`.
+fork() {
+    roll_back_majority "$1/minority"
+    start '2 3'
+    quorate put "$1/majority" n2 --endpoints "$(url 2)"
+    start 1
+    until_shows '2 of 3 voters agree' quorate status --endpoints "$(url 1)"
+    tee forked <shown
+}
+
+first_after_fork() { quoted forked 'quorate get' | sed -E 's/.*--min-mod-rev ([0-9]+).*/\1/'; }
+
+# The procedures.
+
+restore_drill() { follow '' "$page" '--data-dir drill'; }
+
+lost_disk() { replace_disk 3; }
+
+lost_quorum() {
+    stop 1
+    until_shows OK quorate put late yes
+    stop '2 3'
+    start 1
+    until_shows '[no-leader]' quorate status
+
+    stop 1
+    follow 1 "$manual/recovery.md" 'quorate recover'
+    on_servers 1 "$(block "$manual/recovery.md" --into) --yes"
+    start_recovered
+
+    start 2
+    until_shows "$(quoted "$manual/recovery.md" 'this member')" cat 127.0.0.2/journal
+    replace_disk '2 3'
+    until_healthy
+
+    rescue 2 1
+    has late yes
+}
+
+restore_backup() {
+    quorate snapshot save backup.db
+    restore_servers
+}
+
+salvage_and_restore() {
+    stop '1 2 3'
+    on_servers 1 "$(block "$manual/recovery.md" 'quorate salvage' | sed 's#/mnt/spare/##')"
+    mv 127.0.0.1/home/salvaged.db backup.db
+    restore_servers
+}
+
+disk_snapshots() {
+    roll_back_majority newest
+    start 1
+    until_shows 'no leader' quorate endpoint status --endpoints "$(url 1)"
+    grep -E "^$(url 1), [0-9a-f]+, " shown
+    start '2 3'
+    until_healthy
+    has newest n1
+}
+
+fork_keeping_majority() {
+    fork first
+    replace_disk 1
+    until_healthy
+    rescue 1 "$(first_after_fork)"
+    has first/minority n1
+}
+
+fork_keeping_minority() {
+    fork second
+    stop '1 2 3'
+    on_servers 1 "$(quoted forked 'quorate recover' | sed "s#DATA_DIR#$data#; s#NEW_DIR#$data.new#") --yes"
+    start_recovered
+    replace_disk '2 3'
+    until_healthy
+    rescue 2 "$(first_after_fork)"
+    has second/majority n2
+}
+
+# This one must come last, because it replaces n3 with n4.
+dead_machine() {
+    stop 3
+    follow '' "$manual/members.md" '--host 10.0.0.4'
+    follow 4 "$page" useradd
+    blocks ini <"$manual/members.md" | tr -d '\0' | localized >>127.0.0.4/etc/quorate/node.env
+    start 4
+    until_shows n4 quorate member list
+    follow '' "$manual/members.md" 'member remove'
+    export ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS/127.0.0.3/127.0.0.4}
+}
+
+set_up
+for procedure in "${@:3}"; do
+    echo "== $procedure, after $SECONDS s"
+    "$procedure"
+    until_healthy
+    rm -rf ./*"$data.old"
+done

@@ -1,0 +1,211 @@
+//! `status` when operators need it most: without a leader, and with endpoints of two clusters.
+
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use crate::harness::{
+    Cluster, DEADLINE, Execute, Finished, Launcher, Process, System, client_command, eventually, free_ports,
+};
+
+async fn run(endpoints: &str, line: &str) -> Finished {
+    let mut command = client_command(endpoints, line);
+    command.arg("--dial-timeout=60s");
+    command.run_async().await
+}
+
+async fn until_shows(endpoints: &str, line: &str, text: &str) {
+    eventually(text, || async {
+        let output = run(endpoints, line).await;
+        let is_shown = output.text().contains(text);
+        is_shown.then_some(()).ok_or_else(|| format!("{output:?}"))
+    })
+    .await;
+}
+
+async fn enable_users(cluster: &Cluster) {
+    for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        run(&cluster.urls()[0], line).await.assert_success();
+    }
+}
+
+fn http() -> reqwest::Client {
+    reqwest::Client::builder()
+        .no_proxy()
+        .timeout(DEADLINE)
+        .build()
+        .unwrap()
+}
+
+/// Logs in as the console does.
+async fn diagnosis_token(url: &str) -> String {
+    let request = http()
+        .post(format!("{url}/v3/auth/authenticate"))
+        .header("grpc-metadata-quorate-scope", "diagnosis")
+        .body(json!({"name": "root", "password": "secret"}).to_string());
+    let response = request.send().await.unwrap().text().await.unwrap();
+    let fields: Value = serde_json::from_str(&response).unwrap();
+    fields["token"].as_str().expect(&response).to_owned()
+}
+
+async fn assert_only_shows_status(url: &str, token: &str) {
+    let get = |path: &str| http().get(format!("{url}{path}"));
+    let post = |path: &str, body: &'static str| http().post(format!("{url}{path}")).body(body);
+
+    let report = get("/v1/cluster")
+        .header("authorization", token)
+        .send()
+        .await
+        .unwrap();
+    assert!(report.text().await.unwrap().contains(r#""hides_busiest":true"#));
+
+    for request in [
+        get("/v1/kv/a"),
+        get("/v1/cluster/usage"),
+        post("/v1/cluster/trace", ""),
+        post("/v3/kv/range", r#"{"key": "YQ==", "serializable": true}"#),
+        post("/v3/kv/put", r#"{"key": "YQ=="}"#),
+        post("/v3/lease/grant", r#"{"TTL": 60}"#),
+        post("/v3/maintenance/snapshot", "{}"),
+        post("/v3/auth/user/list", "{}"),
+    ] {
+        let response = request.header("authorization", token).send().await.unwrap();
+        assert_eq!(response.status(), 401, "{response:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_login_without_a_leader_shows_the_status_and_nothing_else() {
+    let mut cluster = Launcher::new(2).flags(["--bcrypt-cost=4"]).start().await;
+    enable_users(&cluster).await;
+    let url = &cluster.urls()[0];
+
+    cluster.nodes[1].kill();
+    until_shows(url, "status --user root:secret", "[no-leader]").await;
+
+    cluster.nodes[0].terminate(DEADLINE).await;
+    cluster.nodes[0].start_again();
+    until_shows(url, "status --user root:secret", "[no-leader]").await;
+    for line in [
+        "top --once",
+        "member list --consistency s",
+        "status --report /dev/null",
+    ] {
+        run(url, &format!("{line} --user root:secret"))
+            .await
+            .assert_success();
+    }
+    run(url, "status --user root:wrong")
+        .await
+        .assert_failure(1, "authentication failed");
+    run(url, "status").await.assert_failure(1, "user name is empty");
+
+    let token = diagnosis_token(url).await;
+    cluster.nodes[1].start_again();
+    cluster.ready().await;
+    assert_only_shows_status(url, &token).await;
+}
+
+async fn assert_two_clusters(one: &str, other: &str, flags: &str, evidence: &str) {
+    for endpoints in [format!("{one},{other}"), format!("{other},{one}")] {
+        let output = run(&endpoints, format!("status --check {flags}").trim()).await;
+        let text = output.text();
+        assert_eq!(output.status.code(), Some(2), "{output:?}");
+        assert!(
+            text.starts_with("The endpoints belong to 2 different clusters"),
+            "{text}"
+        );
+        for expected in [
+            &format!("- {one}: cluster"),
+            &format!("- {other}: cluster"),
+            evidence,
+        ] {
+            assert!(text.contains(expected), "{text}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn endpoints_of_two_clusters_are_never_healthy() {
+    let start = || Launcher::new(1).flags(["--bcrypt-cost=4"]).start();
+    let (one, other) = tokio::join!(start(), start());
+    enable_users(&other).await;
+    assert_two_clusters(
+        &one.endpoints(),
+        &other.endpoints(),
+        "--user root:secret",
+        "[clusters-differ]",
+    )
+    .await;
+
+    let unverified = run(
+        &format!("{},{}", one.endpoints(), other.endpoints()),
+        "status --check",
+    )
+    .await;
+    assert_eq!(unverified.status.code(), Some(1), "{unverified:?}");
+}
+
+#[tokio::test]
+async fn a_copied_or_wiped_twin_is_another_cluster() {
+    let mut cluster = Launcher::new(1).start().await;
+    let copy = cluster.dir().join("copy");
+    cluster.nodes[0].terminate(DEADLINE).await;
+    Command::new("cp")
+        .arg("-a")
+        .arg(&cluster.members[0].data_dir)
+        .arg(&copy)
+        .run()
+        .assert_success();
+
+    let port = free_ports(2);
+    let url = format!("http://127.0.0.1:{port}");
+    let arguments = [
+        "node".to_owned(),
+        format!("--data-dir={}", copy.display()),
+        format!("--listen-client-urls={url}"),
+        format!("--listen-peer-urls=http://127.0.0.1:{}", port + 1),
+    ];
+    let mut twin = Process::start("twin", cluster.dir(), arguments);
+    twin.until_ok(&format!("{url}/readyz")).await;
+
+    cluster.nodes[0].start_again();
+    cluster.ready().await;
+    assert_two_clusters(&cluster.endpoints(), &url, "", "same ID").await;
+
+    cluster.kill_all();
+    cluster.wipe(0);
+    cluster.nodes[0].start_again();
+    cluster.ready().await;
+    assert_two_clusters(&cluster.endpoints(), &url, "", "same ID").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_console_and_status_work_through_a_balancer_without_a_leader() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let mut system = System::start(2).await;
+    enable_users(&system.cluster).await;
+    system.cluster.nodes[1].kill();
+    let balancer = system.kv_address();
+    until_shows(&balancer, "status --user root:secret", "[no-leader]").await;
+
+    let browser = quorate_browser::Browser::open(1280, true).await;
+    browser.go(&format!("http://{balancer}/console/")).await;
+    for (field, text) in [("name", "root"), ("password", "secret")] {
+        let input = format!("//dialog//input[@name='{field}']");
+        browser.act(&input, "value", json!({ "text": text })).await;
+    }
+    let button = "//dialog//button[.='Log in']";
+    browser.act(button, "click", json!({})).await;
+    browser.sees("No leader, as seen from").await;
+    browser
+        .finds("//*[@data-empty='Unknown without a leader.']")
+        .await;
+
+    system.cluster.nodes[1].start_again();
+    browser.sees("Reads and writes work").await;
+    browser.press("Users").await;
+    browser.sees("Authentication is enabled").await;
+}
