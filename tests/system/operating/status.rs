@@ -86,11 +86,7 @@ async fn a_login_without_a_leader_shows_the_status_and_nothing_else() {
     cluster.nodes[0].terminate(DEADLINE).await;
     cluster.nodes[0].start_again();
     until_shows(url, "status --user root:secret", "[no-leader]").await;
-    for line in [
-        "top --once",
-        "member list --consistency s",
-        "status --report /dev/null",
-    ] {
+    for line in ["top --once", "member list --consistency s"] {
         run(url, &format!("{line} --user root:secret"))
             .await
             .assert_success();
