@@ -132,9 +132,9 @@ found! {
     given_up_leader_stays_lost 6 "although no leader has failed";
     older_disk_goes_on 128 "has forgotten a vote";
     useless_leader_stays 12 "serves no";
-    terms_trusted 29 "disagree";
-    starting_node_votes 1 "although a reachable member had all writes";
-    stranger_stops_majority 53 "an intact majority does not serve";
+    terms_trusted 43 "disagree";
+    starting_node_votes 16 "although a reachable member had all writes";
+    stranger_stops_majority 77 "an intact majority does not serve";
     fork_unreported 29 "does not report the fork";
     replaced_members_serve 0 "a replaced member is not fenced";
     stale_flags_surveyed 0 "an intact majority";
