@@ -11,7 +11,10 @@ fn report(lines: &str) -> Report {
         strangers: true,
         ..Settings::default()
     };
-    check(&history::read(lines.as_bytes()).unwrap(), &settings)
+    check(
+        &history::read(lines.as_bytes()).expect("the history is valid"),
+        &settings,
+    )
 }
 
 #[test]
