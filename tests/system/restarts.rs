@@ -251,6 +251,19 @@ async fn killed_replicas_on_a_shared_volume_keep_their_members() {
     })
     .await;
 
+    // The status also counts voters whose promotion is in progress. Any further change waits until that is complete.
+    let report = hosts.status(0);
+    let mut members = report["members"].as_array().unwrap().iter();
+    let id = members.find(|member| member["name"] == "replica1").unwrap()["id"]
+        .as_str()
+        .unwrap();
+    hosts
+        .ask(
+            0,
+            &format!("member update {id} --peer-urls http://{}", hosts.peer(0)),
+        )
+        .await;
+
     for replica in &mut replicas {
         replica.kill();
     }
