@@ -146,7 +146,7 @@ async fn releases_too_far_apart_refuse_each_other() {
         panic!("{answer:?}")
     };
     assert!(
-        why.contains("versions 8 to 9") && why.contains("the leader supports 1 to 3"),
+        why.contains("versions 8 to 9") && why.contains("the leader supports 1 to 4"),
         "{why}"
     );
 
