@@ -176,6 +176,7 @@ fn describe(survivor: &Survivor) -> String {
         term,
         last,
         applied,
+        is_fenced: _,
         log: _,
         revision,
         written,

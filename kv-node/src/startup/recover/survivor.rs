@@ -70,6 +70,8 @@ pub(super) struct Survivor {
     pub(super) name: String,
     pub(super) node_id: u64,
     pub(super) cluster_id: u64,
+    /// Whether it has found that an earlier recovery has replaced its cluster.
+    pub(super) is_fenced: bool,
     /// The highest term in which it voted or followed.
     pub(super) term: u64,
     /// The end of its log.
@@ -140,6 +142,7 @@ impl Opened {
             name: own_name(identity, membership),
             node_id: identity.node_id,
             cluster_id,
+            is_fenced: identity.replaced_by.is_some(),
             term: vote.map_or(0, |vote| vote.leader_id.term).max(last.term),
             last,
             applied: data.stored_index,

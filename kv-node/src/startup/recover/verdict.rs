@@ -87,16 +87,23 @@ pub(super) fn judge(survivors: &[&Survivor], lost: &BTreeSet<String>) -> Result<
     let mut gone = BTreeSet::new();
     for lost in lost.iter().map(plain) {
         let ids = || chosen.members.keys();
-        let named = |text: &str| ids().find(|id| name(id) == text);
-        let id = named(&lost)
-            .or_else(|| named(lost.trim()))
-            .or_else(|| ids().find(|id| numbers::id(&lost) == Some(**id)));
-        match id {
+        // While a member's disk is being replaced, its old and its new ID have the same name.
+        let named = |text: &str| -> BTreeSet<u64> { ids().filter(|id| name(id) == text).copied().collect() };
+        let with_id = ids()
+            .copied()
+            .filter(|id| numbers::id(&lost) == Some(*id))
+            .collect();
+        let matches = [named(&lost), named(lost.trim()), with_id];
+        match matches.into_iter().find(|found| !found.is_empty()) {
             None => return Err(Objection::Unknown(lost, names(&voters).join(", "))),
-            Some(id) if given.contains(id) => return Err(Objection::NotLost(lost)),
-            Some(id) => drop(gone.insert(*id)),
+            Some(found) if found.is_subset(&given) => return Err(Objection::NotLost(lost)),
+            Some(found) => gone.extend(found.difference(&given).copied()),
         }
     }
+
+    // A fenced member has its data, but never starts again.
+    let fenced = survivors.iter().filter(|survivor| survivor.is_fenced);
+    gone.extend(fenced.map(|survivor| survivor.node_id));
     let back: BTreeSet<u64> = voters.difference(&gone).copied().collect();
     let is_quorum = |ids: &BTreeSet<u64>| {
         let counts = |config: &BTreeSet<u64>| config.intersection(ids).count() > config.len() / 2;
@@ -164,6 +171,7 @@ mod tests {
             name: format!("n{node_id}"),
             node_id,
             cluster_id: 7,
+            is_fenced: false,
             term,
             last: Position { term, index },
             applied: 90,
@@ -201,6 +209,23 @@ mod tests {
         assert_eq!(verdict.loss.unacknowledged, 30);
         assert_eq!(verdict.loss.deciders, ["n3", "n4", "n5"]);
         assert!(verdict.loss.unseen.is_empty());
+    }
+
+    #[test]
+    fn fenced_members_cannot_bring_a_quorum_back() {
+        let fenced = [2, 3].map(|id| Survivor {
+            is_fenced: true,
+            ..survivor(id, 3, 100 + id, &[&[1, 2, 3]])
+        });
+        assert_eq!(judged(&fenced, &["n1"]).unwrap().best, 1);
+    }
+
+    #[test]
+    fn a_lost_name_includes_all_members_with_that_name() {
+        let mut one = survivor(1, 3, 100, &[&[1, 3, 4]]);
+        let learner = one.members[&3].clone();
+        one.members.insert(2, learner);
+        assert_eq!(judged(&[one], &["n3", "n4"]).unwrap().loss.deciders, ["n3", "n4"]);
     }
 
     #[test]
