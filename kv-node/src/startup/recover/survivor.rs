@@ -187,9 +187,12 @@ fn damaged(path: &Path, why: &str) -> SurvivorError {
 
 fn read(path: &Path, site: &Site) -> Result<(Attempt, Option<Vote>), SurvivorError> {
     let progress = &mut Progress::hidden();
-    let log = site
-        .read_log(progress)?
-        .ok_or_else(|| damaged(path, "the log is missing"))?;
+    let log = site.read_log(progress)?.ok_or_else(|| {
+        damaged(
+            path,
+            "the log is missing; if the node had --wal-dir, copy that log to `wal` in this directory",
+        )
+    })?;
     // In a container, the data directory may be the only place that can be written.
     let temporary = std::env::temp_dir();
     let scratch = Scratch::create(&temporary)
