@@ -181,8 +181,13 @@ pub async fn cluster_report(client: &Client) -> Result<ClusterReport, Error> {
     if best.is_of_majority() {
         return Ok(best);
     }
-    // The member that answered may be cut off from the others.
-    let limits = client.limits_within(OTHERS_WITHIN.min(client.limits().request));
+    // The member that answered may be cut off from the others. A node that is still joining knows nothing about the
+    // cluster, so the others then get the full timeout.
+    let limits = if best.cluster.voters == 0 {
+        client.limits()
+    } else {
+        client.limits_within(OTHERS_WITHIN.min(client.limits().request))
+    };
     let mut others = FuturesUnordered::new();
     for connection in client.pool().connections() {
         others.push(failover::on_one(client.pool(), connection, limits, fetch_cluster));
