@@ -95,7 +95,8 @@ impl Cluster {
             choice.set(Some(id));
         }
         choice.is_confirmed |= choice.id == Some(id);
-        if choice.id == Some(id) && choice.shares_member_with(backend) != Some(false) {
+        let lists_members = !backend.members.lock().is_empty();
+        if lists_members && choice.id == Some(id) && choice.shares_member_with(backend) != Some(false) {
             choice.members.clone_from(&backend.members.lock());
         }
         judge(backend, &choice, is_new_id) || is_new_id

@@ -1,5 +1,5 @@
-//! Authenticates the balancer to the storage nodes. If authentication is enabled, only users can query a node's ids
-//! and the member list. The user needs no role for that.
+//! Authenticates the balancer to the storage nodes. If authentication is enabled, only users can query the
+//! member list. The user needs no role for that.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -93,14 +93,13 @@ impl Login {
         };
         tracing::warn!(
             reason = status.message(),
-            "the nodes do not return their member list: only nodes from --seed are used, and nodes of another \
-             cluster are not detected; {remedy}"
+            "the nodes do not return their member list: only nodes from --seed are used; {remedy}"
         );
     }
 }
 
 /// Whether a node rejected the request for lack of valid credentials.
-fn is_refusal(status: &Status) -> bool {
+pub(crate) fn is_refusal(status: &Status) -> bool {
     matches!(
         status.code(),
         Code::Unauthenticated | Code::PermissionDenied | Code::InvalidArgument

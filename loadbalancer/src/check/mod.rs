@@ -13,13 +13,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_proto::etcdserverpb::{AuthStatusRequest, auth_client::AuthClient};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use self::probe::Probe;
 use crate::backend::{Backend, Kind, LastCheck};
 use crate::cluster::Cluster;
-use crate::login::Login;
+use crate::login::{Login, is_refusal};
 use crate::services::{HealthPath, protocol_name};
 use crate::upstream::Dial;
 
@@ -176,19 +177,26 @@ pub(crate) struct Identity {
     pub member: u64,
     /// The id of its cluster; 0 if not reported.
     pub cluster: u64,
-    /// The ids of all members that it knows.
+    /// The ids of all members that it knows; empty if it does not list them.
     pub members: Vec<u64>,
 }
 
 /// Asks a node for its ids. `None` if it does not report them.
 pub(crate) async fn identify(dial: &Dial, timeout: Duration, login: &Login) -> Option<Identity> {
-    let answer = login.members(&dial.channel(timeout)?).await.ok()?;
-    answer
-        .header
-        .map(|header| Identity {
-            member: header.member_id,
-            cluster: header.cluster_id,
-            members: answer.members.iter().map(|member| member.id).collect(),
-        })
-        .filter(|id| id.member != 0)
+    let channel = dial.channel(timeout)?;
+    let (header, members) = match login.members(&channel).await {
+        Ok(answer) => (answer.header?, answer.members),
+        // A node of another cluster rejects this cluster's tokens, so its ids must come from a call that needs none.
+        Err(status) if is_refusal(&status) => {
+            let answer = AuthClient::new(channel).auth_status(AuthStatusRequest {}).await;
+            (answer.ok()?.into_inner().header?, Vec::new())
+        }
+        Err(_) => return None,
+    };
+
+    (header.member_id != 0).then(|| Identity {
+        member: header.member_id,
+        cluster: header.cluster_id,
+        members: members.iter().map(|member| member.id).collect(),
+    })
 }

@@ -143,6 +143,26 @@ async fn endpoints_of_two_clusters_are_never_healthy() {
 }
 
 #[tokio::test]
+async fn a_balancer_excludes_another_cluster_that_refuses_to_list_its_members() {
+    let start = || Launcher::new(1).flags(["--bcrypt-cost=4"]).start();
+    let (one, other) = tokio::join!(start(), start());
+    tokio::join!(enable_users(&one), enable_users(&other));
+
+    let port = free_ports(3);
+    let arguments = [
+        "balancer".to_owned(),
+        format!("--listen-client=127.0.0.1:{port}"),
+        format!("--listen-http=127.0.0.1:{}", port + 1),
+        format!("--listen-stats=127.0.0.1:{}", port + 2),
+        format!("--seed={},{}", one.addresses(), other.addresses()),
+    ];
+    let balancer = Process::start("balancer", one.dir(), arguments);
+    balancer
+        .until_logged("belongs to another cluster: sending it no requests")
+        .await;
+}
+
+#[tokio::test]
 async fn a_copied_or_wiped_twin_is_another_cluster() {
     let mut cluster = Launcher::new(1).start().await;
     let copy = cluster.dir().join("copy");
