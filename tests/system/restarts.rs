@@ -258,10 +258,7 @@ async fn killed_replicas_on_a_shared_volume_keep_their_members() {
         .as_str()
         .unwrap();
     hosts
-        .ask(
-            0,
-            &format!("member update {id} --peer-urls http://{}", hosts.peer(0)),
-        )
+        .ask(0, &format!("member update {id} --peer-urls {}", hosts.peer(0)))
         .await;
 
     for replica in &mut replicas {
