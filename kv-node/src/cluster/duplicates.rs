@@ -57,6 +57,7 @@ impl Process {
 pub(crate) struct DuplicateCheck {
     pub client: ControlClient,
     pub local: Arc<Mutex<Local>>,
+    pub history: TermHistory,
     pub election: Duration,
 }
 
@@ -65,9 +66,14 @@ impl DuplicateCheck {
         block_in_place(|| self.local.lock().hello())
     }
 
-    /// The process that responds as this member at a URL. Another node may have the address now, as when containers swap theirs.
+    /// The process that responds as this member at a URL.
     pub(crate) async fn process_at(&self, url: &str, id: u64) -> Option<Process> {
         let hello = self.client.hello(url).await.ok()?;
+        self.as_member(url, hello, id)
+    }
+
+    /// The process that has sent a response, if it runs as this member. Another node may have the address now, as when containers swap theirs.
+    pub(crate) fn as_member(&self, url: &str, hello: Hello, id: u64) -> Option<Process> {
         let is_member = hello.seen.node_id == id && hello.seen.cluster_id == self.own_hello().seen.cluster_id;
         is_member.then(|| Process {
             url: url.to_owned(),
@@ -86,18 +92,13 @@ impl DuplicateCheck {
     }
 
     /// Whether a node merely has the same IDs, which a static list gives to the wiped machine from which a member has moved away.
-    async fn has_other_lineage(&self, url: &str) -> bool {
-        let own = block_in_place(|| self.local.lock().identity().clone());
-        let Some(lineage) = own.terms.and_then(|terms| terms.lineage) else {
+    pub(crate) async fn has_other_lineage(&self, url: &str) -> bool {
+        let Some(lineage) = self.history.lineage() else {
             return false;
         };
-        let theirs = fetch_summary(
-            &self.client,
-            own.cluster_id.unwrap_or_default(),
-            url,
-            self.election,
-        )
-        .await;
+
+        let cluster_id = self.own_hello().seen.cluster_id.unwrap_or_default();
+        let theirs = fetch_summary(&self.client, cluster_id, url, self.election).await;
         theirs.is_some_and(|theirs| theirs.lineage != Some(lineage))
     }
 
@@ -140,7 +141,7 @@ impl DuplicateCheck {
             // After an ordinary restart, the leader makes contact first.
             sleep(self.election).await;
         }
-        while peer_logs.is_starting() && !self.ask_peers(bootstrap, peer_logs.history()).await? {
+        while peer_logs.is_starting() && !self.ask_peers(bootstrap).await? {
             sleep(self.election / 4).await;
         }
         peer_logs.set_may_be_duplicate(false);
@@ -148,13 +149,13 @@ impl DuplicateCheck {
     }
 
     /// Returns whether any other member has responded.
-    async fn ask_peers(&self, bootstrap: &Bootstrap, history: &TermHistory) -> Result<bool, BootstrapError> {
+    async fn ask_peers(&self, bootstrap: &Bootstrap) -> Result<bool, BootstrapError> {
         let own = self.own_hello();
         let question = Question {
             cluster_id: own.seen.cluster_id,
             node_id: own.seen.node_id,
         };
-        let question = WithLog::of(history, question);
+        let question = WithLog::of(&self.history, question);
         let mut urls = BTreeSet::from_iter(bootstrap.discovery_urls().await);
         for member in own.members.into_values() {
             urls.extend(member.peer_urls);
@@ -178,8 +179,8 @@ impl DuplicateCheck {
     }
 
     /// Adds the call with which other members ask this one.
-    pub(crate) fn add_to(&self, calls: Calls, history: &TermHistory) -> Calls {
-        calls.within_history(CALL, history, self, |check, asked: Question| async move {
+    pub(crate) fn add_to(&self, calls: Calls) -> Calls {
+        calls.within_history(CALL, &self.history, self, |check, asked: Question| async move {
             let own = check.own_hello();
             if asked.cluster_id != own.seen.cluster_id || asked.node_id == own.seen.node_id {
                 return Err(for_another_member());

@@ -306,6 +306,7 @@ fn json() {
         node_id: 2,
         member: member.clone(),
         join: true,
+        receives_heartbeats: false,
     };
     golden.json("MemberRequest", &request);
     let answers = every!(MemberAnswer { Done, Leader, OtherCluster, Refused, Removed } [

@@ -139,6 +139,7 @@ async fn releases_too_far_apart_refuse_each_other() {
         node_id: 77,
         member: hello.seen.member.clone(),
         join: true,
+        receives_heartbeats: false,
     };
     let leader = format!("http://{}", machines[0].peer);
     let answer = client.members(&leader, &request).await.unwrap();

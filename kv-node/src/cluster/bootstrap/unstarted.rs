@@ -54,6 +54,7 @@ pub(super) async fn claim(
         node_id: id,
         member,
         join: false,
+        receives_heartbeats: false,
     };
     let others = members.iter().filter(|(other, _)| **other != id);
     let mut urls: Vec<String> = others

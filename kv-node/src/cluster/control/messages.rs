@@ -102,6 +102,9 @@ pub struct MemberRequest {
     pub member: Member,
     /// Whether to add the node if it is not a member yet.
     pub join: bool,
+    /// Whether the leader's heartbeats for this member reach the node. Releases before 0.1.5 do not say.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub receives_heartbeats: bool,
 }
 
 /// The answer to a [`MemberRequest`].

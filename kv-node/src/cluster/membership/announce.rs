@@ -102,6 +102,7 @@ impl Announced {
             if self.request.join && self.membership.member(self.request.node_id).is_some() {
                 self.note_admission();
             }
+            self.request.receives_heartbeats = self.heard.signs().is_connected && self.heard.ago() < SILENCE;
             match self.once(round).await {
                 Ok(MemberAnswer::Done) => {
                     if !std::mem::replace(&mut is_known, true) {

@@ -30,13 +30,14 @@ impl Membership {
                 url,
                 hello: self.duplicates.own_hello(),
             }
-        } else if peer.answers {
-            // The member has just answered a heartbeat, so one lost call does not show that it is gone. The node asks again.
-            let Some(process) = self.duplicates.process_at(&url, id).await else {
+        } else if peer.answers && !request.receives_heartbeats {
+            // Some process has just answered a heartbeat, so one lost call does not show that it is gone. The node asks again.
+            let Ok(hello) = self.client.hello(&url).await else {
                 return Some(MemberAnswer::Leader(None));
             };
-            process
+            self.duplicates.as_member(&url, hello, id)?
         } else {
+            // Heartbeats use an open connection, which can lead to the sender even though the listed host name no longer does.
             self.duplicates.listed_process(id, listed).await?
         };
 

@@ -9,7 +9,7 @@ use crate::{
         bootstrap::{Bootstrap, BootstrapError, discover},
         control::{ControlClient, Hello},
         duplicates::DuplicateCheck,
-        fencing, log_survey,
+        fencing,
     },
     data_dir::identity::Identity,
 };
@@ -19,6 +19,7 @@ impl Running {
         DuplicateCheck {
             client: client.clone(),
             local: self.local.clone(),
+            history: self.history.clone(),
             election: self.settings.timing().1,
         }
     }
@@ -82,20 +83,11 @@ impl Running {
         // A copy that its own membership expects at another address has not taken this member's place.
         let listed = peer.members.get(&own.node_id);
         let is_accepted = listed.is_some_and(|listed| listed.shares_url(&peer.seen.member.peer_urls));
-        if has_own_id && is_accepted && !self.has_other_lineage(client, ours, url).await {
+        if has_own_id && is_accepted && !self.duplicate_check(client).has_other_lineage(url).await {
             let url = url.to_owned();
             let name = peer.seen.member.name.clone();
             return Err(BootstrapError::RunsElsewhere { url, name }.into());
         }
         Ok(())
-    }
-
-    /// Whether a node has not been created from a copy of this member's data. A static list gives the same IDs
-    /// to a wiped machine from which this member has moved away.
-    async fn has_other_lineage(&self, client: &ControlClient, cluster_id: u64, url: &str) -> bool {
-        let (_, election) = self.settings.timing();
-        let log = log_survey::fetch_summary(client, cluster_id, url, election).await;
-        let lineages = log.map(|log| log.lineage).zip(self.history.lineage());
-        lineages.is_some_and(|(theirs, ours)| theirs != Some(ours))
     }
 }

@@ -114,7 +114,7 @@ impl Running {
         let calls = corruption::add_to(calls, cluster_id, inner.store.clone(), &self.history);
         let calls = rolled_back::add_to(calls, cluster_id, &deps.network);
         let calls = self.watch_for_forks(node, &deps.survey, calls);
-        let calls = self.duplicate_check(&deps.client).add_to(calls, &self.history);
+        let calls = self.duplicate_check(&deps.client).add_to(calls);
         let calls = inner.leases.add_to(calls);
         let calls = inner.leader_transfer.add_to(calls);
         let calls = self.repair_server.add_to(calls, &self.history);
@@ -160,6 +160,7 @@ impl Running {
             node_id: member_id,
             member,
             join,
+            receives_heartbeats: false,
         };
         let announced = Announced {
             membership: inner.membership.clone(),

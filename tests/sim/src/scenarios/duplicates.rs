@@ -1,8 +1,13 @@
 //! A second process on a copy of a member's disks, at another address.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
+use http::Request;
+use kv_node::{Env, internals::Transport};
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
+use tonic::{body::Body, transport::Endpoint};
+use tower::{ServiceExt, service_fn};
 
 use super::{Cluster, DEADLINE, Up, simulate, stop_all, until_equal, until_leader};
 use crate::net::{Host, Net};
@@ -99,4 +104,77 @@ fn all_members_swap_their_addresses() {
         }
         stop_all(nodes).await;
     });
+}
+
+/// Where calls arrive, by the machine that they are addressed to.
+#[derive(Clone, Copy)]
+struct Routes {
+    /// Raft's calls, which use open connections.
+    raft: [Host; 4],
+    /// Control calls, each of which looks up the host name again.
+    control: [Host; 4],
+}
+
+fn follow_routes(env: &mut Env, routes: Arc<Mutex<Routes>>) {
+    let dial = env.dial.clone();
+    env.dial = Arc::new(move |endpoint, connector| {
+        let endpoints = [0, 1, 2, SPARE].map(|host| Endpoint::from_shared(Net::peer_url(host)).unwrap());
+        let addressee = endpoints
+            .iter()
+            .position(|it| it.uri() == endpoint.uri())
+            .unwrap();
+        let transports = endpoints.map(|endpoint| dial(endpoint, connector.clone()));
+        let routes = routes.clone();
+
+        Transport::new(service_fn(move |request: Request<Body>| {
+            let Routes { raft, control } = *routes.lock();
+            let is_control = request.uri().path().starts_with("/quorate.peer.v1.Control/");
+            let hosts = if is_control { control } else { raft };
+            transports[hosts[addressee]].clone().oneshot(request)
+        }))
+    });
+}
+
+/// A new container gets the directory and the IP address of a killed one. After the leader has connected to it,
+/// the listed host name leads to `new_owner` instead.
+fn member_moves_while_its_host_name_leads_to(new_owner: Host) {
+    const KILLED: Host = 2;
+    simulate(async |world| {
+        let direct = [0, 1, KILLED, SPARE];
+        let routes = Arc::new(Mutex::new(Routes {
+            raft: direct,
+            control: direct,
+        }));
+        let shared = routes.clone();
+        let mut cluster = Cluster::new(world, 4, 3).with_env(move |env| follow_routes(env, shared.clone()));
+        let mut nodes = found(&cluster).await;
+        nodes.remove(KILLED).kill().await;
+        copy_to_spare(&mut cluster, KILLED);
+
+        // The member answers the leader before it can announce its new address.
+        *routes.lock() = Routes {
+            raft: [0, 1, SPARE, SPARE],
+            control: [KILLED; 4],
+        };
+        nodes.push(cluster.start(SPARE).await);
+        nodes[0].put("a", "2").await;
+        until_equal(&nodes).await;
+
+        routes.lock().control = [0, 1, new_owner, SPARE];
+        cluster.until_ready(SPARE).await;
+        let members = nodes[until_leader(&nodes).await].node.members();
+        let moved = members.iter().find(|member| member.id == nodes[2].id()).unwrap();
+        assert_eq!(moved.peer_urls, [Net::peer_url(SPARE)]);
+        stop_all(nodes).await;
+    });
+}
+
+#[test]
+fn a_member_moves_although_its_host_name_leads_to_another_node() {
+    member_moves_while_its_host_name_leads_to(0);
+}
+
+#[test]
+fn a_member_moves_although_its_host_name_leads_to_a_stopped_machine() {
+    member_moves_while_its_host_name_leads_to(2);
 }
