@@ -51,17 +51,24 @@ pub(crate) fn successor(own: &Identity, responses: &[Hello]) -> Option<u64> {
 }
 
 fn is_replaced(own: &Identity, predecessor: &Predecessor, responses: &[Hello]) -> bool {
-    let Predecessor {
-        cluster_id,
-        survivor_id,
-    } = *predecessor;
-    let survivor_runs = survivor_id == own.node_id
-        || responses
-            .iter()
-            .any(|hello| hello.seen.node_id == survivor_id && hello.seen.cluster_id == Some(cluster_id));
+    if own.cluster_id != Some(predecessor.cluster_id) {
+        return false;
+    }
 
-    // A recovery from the directory of a removed member says nothing about the cluster that has moved on.
-    own.cluster_id == Some(cluster_id) && own.members.contains_key(&survivor_id) && !survivor_runs
+    match predecessor.survivor_id {
+        Some(survivor_id) => is_missing(own, survivor_id, responses),
+        // No member has supplied the data. If all of them respond, the new cluster has taken nobody's place.
+        None => own.members.keys().any(|id| is_missing(own, *id, responses)),
+    }
+}
+
+/// Whether a member has not responded. A removed member is not missing: a recovery from its directory says
+/// nothing about the cluster that has moved on.
+fn is_missing(own: &Identity, member_id: u64, responses: &[Hello]) -> bool {
+    let has_responded = responses
+        .iter()
+        .any(|hello| hello.seen.node_id == member_id && hello.seen.cluster_id == own.cluster_id);
+    member_id != own.node_id && own.members.contains_key(&member_id) && !has_responded
 }
 
 #[cfg(test)]
@@ -89,12 +96,12 @@ mod tests {
         .hello()
     }
 
-    fn recovered(cluster_id: u64, survivor_id: u64) -> Hello {
+    fn recovered(cluster_id: u64, survivor_id: impl Into<Option<u64>>) -> Hello {
         let mut identity = Identity::new(7);
         identity.cluster_id = Some(NEW_CLUSTER);
         identity.predecessors = vec![Predecessor {
             cluster_id,
-            survivor_id,
+            survivor_id: survivor_id.into(),
         }];
         hello(identity)
     }
@@ -114,6 +121,14 @@ mod tests {
                 vec![recovered(OLD_CLUSTER, 1), hello(old_member(1))],
             ),
             ("a copy of this member", vec![recovered(OLD_CLUSTER, 3)]),
+            (
+                "fenced data beside a complete cluster",
+                vec![
+                    recovered(OLD_CLUSTER, None),
+                    hello(old_member(1)),
+                    hello(old_member(2)),
+                ],
+            ),
             ("a removed member", vec![recovered(OLD_CLUSTER, 4)]),
         ] {
             assert_eq!(successor(&old_member(3), &responses), None, "{case}");

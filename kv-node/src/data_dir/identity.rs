@@ -115,8 +115,9 @@ pub struct Identity {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Predecessor {
     pub cluster_id: u64,
-    /// The member from whose data the new cluster was created.
-    pub survivor_id: u64,
+    /// The member from whose data the new cluster was created. `None` if the operator has returned to data that
+    /// this cluster had fenced.
+    pub survivor_id: Option<u64>,
 }
 
 impl Identity {

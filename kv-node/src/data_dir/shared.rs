@@ -256,7 +256,7 @@ mod tests {
         members[1].cluster_id = Some(7);
         members[2].predecessors = vec![Predecessor {
             cluster_id: 7,
-            survivor_id: 2,
+            survivor_id: Some(2),
         }];
 
         let nodes = [("replica2", "host2"), ("replica1", "host1"), ("a", "a")];

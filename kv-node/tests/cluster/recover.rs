@@ -83,9 +83,18 @@ async fn a_new_cluster_is_made_of_the_best_survivor() {
     nodes.push(up);
     until("three voters", || nodes.iter().all(|up| up.node.voters() == 3)).await;
     until_equal(&nodes).await;
-    let stranger = refusal(machines[3].config("n3", join)).await;
+    let stranger = refusal(machines[3].config("n3", join.clone())).await;
     assert!(stranger.contains("cluster was replaced"), "{stranger}");
     stop_all(nodes).await;
+
+    // A return to the fenced data, at the address of a member of the successor, fences that in turn.
+    std::fs::rename(&new.dir, root.path().join("aside")).unwrap();
+    run(&args(&[&machines[3]], &["n0", "n1", "n2", "n4"], Some(&new))).unwrap();
+    let up = start(new.config("n3", static_list(&machines))).await;
+    assert_eq!(up.get("after").await, None);
+    let abandoned = refusal(others[0].config("o0", join)).await;
+    assert!(abandoned.contains("cluster was replaced"), "{abandoned}");
+    up.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -113,7 +113,13 @@ pub fn recovered_identity(survivor: &Identity, member: Member, backup_hash: Stri
     identity.predecessors = survivor.predecessors.clone();
     identity.predecessors.push(Predecessor {
         cluster_id: survivor.cluster_id.unwrap_or_default(),
-        survivor_id: survivor.node_id,
+        survivor_id: Some(survivor.node_id),
     });
+    if let Some(cluster_id) = survivor.replaced_by {
+        identity.predecessors.push(Predecessor {
+            cluster_id,
+            survivor_id: None,
+        });
+    }
     identity
 }
