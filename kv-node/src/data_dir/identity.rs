@@ -5,7 +5,7 @@ mod files;
 mod sealed;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File, TryLockError},
     io,
     path::{Path, PathBuf},
@@ -109,6 +109,9 @@ pub struct Identity {
     /// Whether the directory may hold writes that the cluster lacks, so that only an operator may discard it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) may_be_last_copy: bool,
+    /// The voters of the side of a fork to which this node has yielded, see `consensus::raft::forks`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) outvoted_by: BTreeSet<u64>,
 }
 
 /// A cluster that `recover` has replaced.
@@ -146,6 +149,7 @@ impl Identity {
             predecessors: Vec::new(),
             replaced_by: None,
             may_be_last_copy: false,
+            outvoted_by: BTreeSet::new(),
         }
     }
 

@@ -70,7 +70,7 @@ pub(super) struct Survivor {
     pub(super) name: String,
     pub(super) node_id: u64,
     pub(super) cluster_id: u64,
-    /// Whether it has found that an earlier recovery has replaced its cluster.
+    /// Whether it has found that an earlier recovery has replaced its cluster, or has yielded to the other side of a fork.
     pub(super) is_fenced: bool,
     /// The highest term in which it voted or followed.
     pub(super) term: u64,
@@ -142,7 +142,7 @@ impl Opened {
             name: own_name(identity, membership),
             node_id: identity.node_id,
             cluster_id,
-            is_fenced: identity.replaced_by.is_some(),
+            is_fenced: identity.replaced_by.is_some() || !identity.outvoted_by.is_empty(),
             term: vote.map_or(0, |vote| vote.leader_id.term).max(last.term),
             last,
             applied: data.stored_index,
