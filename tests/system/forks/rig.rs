@@ -46,6 +46,24 @@ impl Rig {
         }
     }
 
+    /// Starts a cluster whose only initial member is the first node. The others are stopped and empty.
+    pub(super) async fn start_with_one_of(nodes: usize) -> Rig {
+        let mut rig = Rig::start(Launcher::new(nodes)).await;
+        rig.cluster.kill_all();
+        (0..nodes).for_each(|at| rig.cluster.wipe(at));
+
+        let only_itself = format!("n1={}", rig.cluster.members[0].peer_url);
+        let arguments = &mut rig.cluster.nodes[0].program().arguments;
+        let flag = arguments
+            .iter()
+            .position(|word| word == "--initial-cluster")
+            .unwrap();
+        arguments[flag + 1] = only_itself;
+        rig.cluster.nodes[0].start_again();
+        rig.cluster.ready().await;
+        rig
+    }
+
     /// The leader, and then the followers.
     pub(super) async fn roles(&self) -> [usize; 3] {
         // Through the command line, because the harness's own client has no user.

@@ -47,20 +47,7 @@ async fn assert_fenced(rig: &mut Rig, at: usize) {
 
 /// A cluster with `old=1` that the first member has created alone, and the second one has joined.
 async fn grown() -> Rig {
-    let mut rig = Rig::start(Launcher::new(2)).await;
-    rig.cluster.kill_all();
-    (0..2).for_each(|at| rig.cluster.wipe(at));
-
-    let only_itself = format!("n1={}", rig.cluster.members[0].peer_url);
-    let arguments = &mut rig.cluster.nodes[0].program().arguments;
-    let flag = arguments
-        .iter()
-        .position(|word| word == "--initial-cluster")
-        .unwrap();
-    arguments[flag + 1] = only_itself;
-    rig.cluster.nodes[0].start_again();
-    rig.cluster.ready().await;
-
+    let mut rig = Rig::start_with_one_of(2).await;
     rig.put(0, "old=1").await;
     rig.add_and_start(1, 0, &rig.member_add(1)).await;
     rig.all_have("old=1").await;
