@@ -61,7 +61,9 @@ fn shares_peer(one: &Timeline, other: &Timeline) -> bool {
     peers(one).any(|peer| peers(other).any(|theirs| theirs == peer))
 }
 
-/// Hashes of the peer URLs of a timeline's cluster. Without a lineage, they are of no use: a failover would look like a restore.
+/// The hashed peer URLs that a timeline's backups record.
+///
+/// Backups without a lineage are skipped. Both a failover and a practice restore change the URLs, and only the lineage tells them apart.
 fn peers(timeline: &Timeline) -> impl Iterator<Item = &String> {
     let backups = timeline.backups.iter().filter(|backup| backup.lineage.is_some());
     backups.flat_map(|backup| &backup.peers)
