@@ -228,6 +228,7 @@ mod tests {
             }),
             newest_seen: 2,
             clock: Default::default(),
+            log_end: None,
         };
         Timeline {
             number,

@@ -153,6 +153,7 @@ fn parts(sequence: u64, previous: String) -> [Vec<u8>; 2] {
         writer: None,
         newest_seen: 0,
         clock: Default::default(),
+        log_end: None,
     };
     [
         serde_json::to_vec(&header).expect("only texts and numbers"),

@@ -8,6 +8,7 @@
 //! Archives keep this encoding and that of `kv_core::Changes`, so neither may change.
 
 use bytes::{Buf, BufMut, Bytes};
+use kv_backup::internals::LogEnd;
 use kv_core::{
     Changes, Position, Source,
     internals::{ClockSteps, Lineage},
@@ -53,6 +54,9 @@ pub struct Header {
     /// The backward clock steps among all timestamps of the timeline so far.
     #[serde(default)]
     pub(crate) clock: ClockSteps,
+    /// The last entry that the writer had applied. It reveals a rollback even after a compaction. Releases up to 0.1.4 ignore and omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) log_end: Option<LogEnd>,
 }
 
 /// Who writes a timeline.

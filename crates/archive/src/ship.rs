@@ -1,5 +1,6 @@
 //! Uploads the changes of a cluster, one segment at a time.
 
+use kv_backup::internals::Terms;
 use kv_core::{
     Changes, Position, State,
     internals::{Epoch, Evidence, stamps},
@@ -30,6 +31,12 @@ pub trait Cluster: Sync {
     /// The cluster's identity, once it has one. The identity is at least as recent as all changes returned so far.
     #[doc(hidden)]
     fn writer(&self) -> Option<Writer> {
+        None
+    }
+
+    /// The terms of the applied log, which includes all changes returned so far.
+    #[doc(hidden)]
+    fn terms(&self) -> Option<Terms> {
         None
     }
 
@@ -329,6 +336,7 @@ impl Shipper {
             writer: cluster.writer(),
             newest_seen: before.map_or(0, |before| before.newest_seen).max(seen_now),
             clock,
+            log_end: cluster.terms().and_then(|terms| terms.end()),
         }
     }
 
@@ -414,7 +422,25 @@ async fn compare(cluster: &impl Cluster, header: &Header) -> Result<Evidence, Ar
         .changes(header.to)
         .await?
         .and_then(|changes| changes.from_ms);
-    Ok(Evidence::of_times(own_ms, header.to_ms))
+    Ok(
+        match (
+            Evidence::of_times(own_ms, header.to_ms),
+            compare_logs(cluster, header),
+        ) {
+            (Evidence::Lacking, Some(by_log)) | (_, Some(by_log @ Evidence::Contradicts)) => by_log,
+            (by_time, _) => by_time,
+        },
+    )
+}
+
+/// Whether a cluster's log has the entry that a segment records; `None` if they cannot be compared.
+fn compare_logs(cluster: &impl Cluster, header: &Header) -> Option<Evidence> {
+    let (own, writer) = (cluster.writer()?, header.writer.as_ref()?);
+    // A cluster that was rolled back as a standby has copied everything again before its promotion.
+    if own.incarnation != writer.incarnation || own.lineage.promotions > writer.lineage.promotions {
+        return None;
+    }
+    Some(cluster.terms()?.evidence_of(header.log_end?))
 }
 
 async fn continuity(cluster: &impl Cluster, header: &Header) -> Result<Continuity, ArchiveError> {

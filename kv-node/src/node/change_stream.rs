@@ -5,6 +5,7 @@ use std::{panic::AssertUnwindSafe, sync::atomic::AtomicBool, time::Duration};
 
 use futures::FutureExt;
 use kv_archive::{Archive, Recipients};
+use kv_backup::internals::Terms;
 use kv_client::Client;
 use kv_core::{
     Changes, Position, StandbyChange,
@@ -16,7 +17,12 @@ use kv_store::{HistoryError, Store, internals::retained};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
 
-use crate::{node::Node, runtime::blocking::spawn_blocking};
+use crate::{
+    cluster::status::Check,
+    format::types::log_summary::TERMS_MAX,
+    node::{Node, maintenance::backup::terms_of},
+    runtime::blocking::spawn_blocking,
+};
 
 /// Bytes of keys and values in one batch of changes.
 const CHANGES_BYTES: usize = 4 << 20;
@@ -71,8 +77,10 @@ pub enum Upstream {
 #[derive(Default)]
 pub(crate) struct Reports {
     of_leader: Mutex<Copies>,
-    /// Whether this node refuses clients, see `archiver::empty_cluster`.
-    pub(super) needs_restore: AtomicBool,
+    /// Why this node refuses clients, see `archiver::empty_cluster`.
+    pub(super) failed_check: Mutex<Option<Check>>,
+    /// Whether the archive in the leader's report belongs to another cluster.
+    pub(super) is_archive_foreign: AtomicBool,
 }
 
 impl Reports {
@@ -120,6 +128,19 @@ impl Node {
             (Err(HistoryError::Compacted(_)), _) => Ok(None),
             (Err(HistoryError::StoreFault(fault)), _) => Err(fault.to_string()),
         }
+    }
+
+    /// The terms of the log up to the last applied entry, by which an archive or a standby detects a rollback.
+    pub(super) fn applied_terms(&self) -> Option<Terms> {
+        let applied = self.store().applied()?.index;
+        let mut log = terms_of(self.inner.peer_logs.history())?.up_to(applied)?;
+
+        // Release 0.1.4 could drop this many terms from the middle of the list, so the term before them may seem longer than it was.
+        let mut pairs = log.terms.windows(2);
+        if let Some(gap) = pairs.rposition(|pair| pair[1].number >= pair[0].number + TERMS_MAX as u64) {
+            log.terms.drain(..=gap);
+        }
+        Some(log)
     }
 
     /// The status of the archive and of standby replication on this node.

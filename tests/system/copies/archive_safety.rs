@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::{Site, World};
+use super::{Site, World, standby_safety::overtake_and_compact};
 use crate::harness::{Execute, eventually, put_eventually, quorate};
 
 impl World {
@@ -13,8 +13,9 @@ impl World {
     }
 
     fn repair_archive(&self) {
-        fs::remove_file(self.path("archive")).unwrap();
-        fs::rename(self.path("unreachable"), self.path("archive")).unwrap();
+        // Replace the link atomically, because a missing directory is an empty archive.
+        std::os::unix::fs::symlink("unreachable", self.path("link")).unwrap();
+        fs::rename(self.path("link"), self.path("archive")).unwrap();
     }
 }
 
@@ -41,7 +42,10 @@ async fn an_empty_cluster_serves_only_after_its_archive_is_restored() {
     site.archive_a_key("").await;
 
     site.cluster.wipe(0);
+    world.break_archive();
     site.start("").await;
+    site.warns("until it can read its archive").await;
+    world.repair_archive();
     site.cluster.nodes[0].until_logged("its archive has data").await;
     let status = world.output(&site.line("status --check"));
     assert!(
@@ -55,6 +59,42 @@ async fn an_empty_cluster_serves_only_after_its_archive_is_restored() {
     world.run(&site.restore_command());
     site.start("").await;
     assert_eq!(site.keys_at(0).await.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_cluster_serves_once_it_can_read_its_archive() {
+    let world = World::without_s3();
+    let mut site = world.site("n", 1);
+    fs::create_dir(world.path("archive")).unwrap();
+    world.break_archive();
+    site.start(&format!("--archive={}", world.url("archive"))).await;
+    site.warns("until it can read its archive").await;
+    let write = site.line("put a 1 --command-timeout 500ms");
+    assert!(!quorate().args(write.split(' ')).run().status.success());
+
+    world.repair_archive();
+    site.has_archived(site.write("a", 1).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_compacted_rollback_begins_a_new_timeline() {
+    let world = World::without_s3();
+    let url = world.url("archive");
+    let mut site = world.site("n", 1);
+    site.start(&format!("--archive={url}")).await;
+    site.has_archived(site.write("shared/", 1).await).await;
+    site.copy_disk(&world.path("older")).await;
+    let last = site.write("lost/", 3).await;
+    site.has_archived(last).await;
+
+    site.put_disk_back(&world.path("older")).await;
+    site.start_with("--archive=none").await;
+    overtake_and_compact(&site, last).await;
+    site.restart_with(&format!("--archive={url}")).await;
+    site.has_archived(site.write("new/", 1).await).await;
+
+    let list = world.run(&format!("archive list {url}"));
+    assert!(list.contains("from revision 2 of timeline 1"), "{list}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -13,12 +13,12 @@ impl Site<'_> {
     }
 
     /// Kills the nodes, and starts them with other flags for the archive.
-    async fn restart_with(&mut self, flags: &str) {
+    pub(super) async fn restart_with(&mut self, flags: &str) {
         self.kill();
         self.start_with(flags).await;
     }
 
-    async fn start_with(&mut self, flags: &str) {
+    pub(super) async fn start_with(&mut self, flags: &str) {
         for node in &mut self.cluster.nodes {
             node.program()
                 .arguments

@@ -5,7 +5,7 @@ use kv_proto::etcdserverpb::{WatchRequest, watch_client::WatchClient};
 use tokio::time::timeout;
 
 use super::{Site, World};
-use crate::harness::DEADLINE;
+use crate::harness::{DEADLINE, eventually};
 
 /// A primary with one key, and a standby that has copied it.
 async fn pair(world: &World) -> (Site<'_>, Site<'_>) {
@@ -18,9 +18,9 @@ async fn pair(world: &World) -> (Site<'_>, Site<'_>) {
 }
 
 /// Passes `revision`, and erases all evidence of what was written up to it.
-async fn overtake_and_compact(site: &Site<'_>, revision: i64) {
+pub(super) async fn overtake_and_compact(site: &Site<'_>, revision: i64) {
     while site.write("heartbeat", 1).await < revision + 3 {}
-    site.run(&format!("compact {}", revision + 3));
+    site.run(&format!("compact --physical {}", revision + 3));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -45,6 +45,46 @@ async fn a_restarted_standby_remembers_a_rollback_until_the_right_disk_is_back()
 
     east.start("").await;
     west.is_standby("following", east.write("later/", 1).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_notices_a_rollback_that_was_compacted_in_its_absence() {
+    let world = World::without_s3();
+    let (mut east, mut west) = pair(&world).await;
+    east.copy_disk(&world.path("older")).await;
+    let last = east.write("lost/", 3).await;
+    west.is_standby("following", last).await;
+    let kept = west.keys_at(last).await;
+    west.kill();
+
+    east.put_disk_back(&world.path("older")).await;
+    east.start("").await;
+    overtake_and_compact(&east, last).await;
+
+    west.start("").await;
+    west.warns("another history").await;
+    assert_eq!(west.keys_at(last).await, kept);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_notices_a_rollback_that_loses_only_a_role() {
+    let world = World::without_s3();
+    let (mut east, west) = pair(&world).await;
+    east.copy_disk(&world.path("older")).await;
+    east.run("role add lost");
+    let expected = east.client.standby().await.unwrap().auth_revision;
+    eventually("the copy of the role", || async {
+        let copy = west.client.standby().await.map_err(|error| error.to_string())?;
+        (copy.auth_revision == expected)
+            .then_some(())
+            .ok_or(format!("{copy:?}"))
+    })
+    .await;
+
+    east.put_disk_back(&world.path("older")).await;
+    east.start("").await;
+    west.warns("another history").await;
+    assert_eq!(west.client.standby().await.unwrap().auth_revision, expected);
 }
 
 /// Replaces the data of a single node. `arguments` begin with the backup.
@@ -130,6 +170,46 @@ async fn a_primary_whose_disk_predates_its_handover_is_fenced_again() {
 
     east.put_disk_back(&world.path("older")).await;
     east.start("").await;
+    east.is_standby("diverged", 0).await;
+    west.run("put a 1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rolled_back_primary_learns_of_its_handover_from_the_archive() {
+    let world = World::without_s3();
+    let url = world.url("archive");
+    let mut east = world.site("east", 1);
+    let mut west = world.site("west", 1);
+    east.start(&format!("--archive={url}")).await;
+    east.has_archived(east.write("shared/", 1).await).await;
+    east.copy_disk(&world.path("older")).await;
+    west.start(&format!("--standby-of={url}")).await;
+    west.is_standby("following", east.write("later/", 3).await).await;
+    west.run("standby promote");
+
+    east.put_disk_back(&world.path("older")).await;
+    east.start("").await;
+    east.is_standby("diverged", 0).await;
+    assert!(!std::fs::exists(world.path("archive/0002")).unwrap());
+    west.run("put a 1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rolled_back_primary_is_fenced_although_its_archive_missed_the_handover() {
+    let world = World::without_s3();
+    let archive = format!("--archive={}", world.url("archive"));
+    let (mut east, mut west) = pair(&world).await;
+    east.copy_disk(&world.path("older")).await;
+    east.restart_with(&archive).await;
+    east.has_archived(east.write("later/", 3).await).await;
+    east.restart_with("").await;
+    west.run("standby promote");
+    west.kill();
+
+    east.put_disk_back(&world.path("older")).await;
+    east.start(&archive).await;
+    east.has_archived(1).await;
+    west.start("").await;
     east.is_standby("diverged", 0).await;
     west.run("put a 1");
 }

@@ -33,7 +33,7 @@ use crate::{
         web::{body::whole, problem::Problem},
     },
     format::protocol::Feature,
-    node::{Node, features::NOT_UPGRADED},
+    node::{Node, features::NOT_UPGRADED, replication::source_log::SourceHistory},
 };
 
 /// How long a request for changes waits for a new revision, and how often it polls. Changes of leases and users go with the next answer.
@@ -72,25 +72,21 @@ async fn changes(
         let changes = node.changes(from).await.map_err(no_changes)?;
         session.account().read("changes", KeyRange::From(&[0]), None);
         let encoded = session.scan(|| changes.map(|changes| changes.to_bytes())).await;
-        Ok::<_, Problem>(with_history(node, encoded.unwrap_or_default()))
+        Ok::<_, Problem>(with_history(node, from.index, encoded.unwrap_or_default()))
     };
     read.await.into_response()
 }
 
 /// The history is read last, so that it is at least as new as the answer.
-fn with_history(node: &Node, answer: impl IntoResponse) -> Response {
-    let json = node
-        .cluster_config()
-        .history
-        .as_ref()
-        .map(|history| serde_json::json!(history).to_string());
+fn with_history(node: &Node, from_index: u64, answer: impl IntoResponse) -> Response {
+    let json = SourceHistory::of(node, from_index).map(|history| serde_json::json!(history).to_string());
     (json.map(|json| [(HISTORY_HEADER, json)]), answer).into_response()
 }
 
 async fn serve(State(api): State<Api>, request: Request<Body>) -> Response {
     let session = api.session_of(request.headers(), request.extensions());
     match status(&session).await {
-        Ok(standby) => with_history(session.node(), Json(standby)),
+        Ok(standby) => with_history(session.node(), 0, Json(standby)),
         Err(refused) => Problem::from(refused).into_response(),
     }
 }

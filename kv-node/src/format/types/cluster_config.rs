@@ -4,6 +4,7 @@
 //! The membership, which the Raft paper also calls a configuration, is not part of it.
 
 use bytes::Bytes;
+use kv_backup::internals::LogEnd;
 use kv_core::{Secret, internals::Lineage};
 use serde::{Deserialize, Serialize};
 
@@ -45,12 +46,27 @@ pub(crate) struct ClusterConfig {
     /// stored because a compaction erases the evidence.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disputed: Option<u64>,
+    /// How far this cluster has copied the log of a primary, see `node::replication::source_log`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copied_position: Option<CopiedPosition>,
     /// The ID of the cluster that this one has last replaced by force.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaced_cluster: Option<u64>,
     /// See `node::token_salt`. It must not leave the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token_salt: Option<Secret>,
+}
+
+/// A committed entry in the log of a standby's source.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CopiedPosition {
+    /// The source's [`ClusterConfig::incarnation`]. The entry means nothing in the log of another cluster.
+    pub incarnation: u64,
+    /// The source's [`Lineage::promotions`].
+    pub promotions: u64,
+    pub entry: LogEnd,
+    /// Whether the source was seen without the entry. It is stored because the source forgets old terms.
+    pub is_lost: bool,
 }
 
 fn is_false(value: &bool) -> bool {

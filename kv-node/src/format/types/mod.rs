@@ -16,7 +16,7 @@ mod point;
 use crate::format::{self, FormatError};
 pub use attempt::{Attempt, ProposeError};
 pub(crate) use ballot::Ballot;
-pub(crate) use cluster_config::{AppliedClusterConfig, ClusterConfig};
+pub(crate) use cluster_config::{AppliedClusterConfig, ClusterConfig, CopiedPosition};
 pub(crate) use log_summary::{LogSummary, TermRecord};
 pub use member::Member;
 pub(crate) use member::MemberRole;

@@ -1,38 +1,58 @@
 //! Keeps clients away from an empty cluster whose archive has data.
 //!
 //! Such a cluster has lost all its disks, or has the wrong URL. Its clients would conclude that their keys are deleted and their locks
-//! free. A cluster that has data never waits for its archive.
+//! free. Only the archive tells it from a new cluster, so both wait until they can read it: one disaster can destroy the disks and cut
+//! off the object store. A cluster that has data never waits for its archive.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::time::Duration;
 
 use kv_archive::{Archive, ArchiveError};
 use kv_core::State;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::{
     cluster::status::Check,
     node::{Node, change_stream::POLL_INTERVAL},
 };
 
-/// An archive that cannot be read within this time does not keep a new cluster from serving.
-const EMPTY_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 const NEEDS_RESTORE: &str = "this cluster is empty, but its archive has data, so it serves no clients: stop all members, move their \
     data directories aside, and restore the archive with `quorate snapshot restore`. To begin empty, restart them with another \
     --archive URL";
 
+const NEEDS_ACCESS: &str = "this cluster is empty, and serves no clients until it can check its archive for lost data: make the \
+    archive readable. To begin without it, restart all members with --archive none";
+
 /// The readiness check that fails while this node refuses clients.
 pub(crate) fn failed_check(node: &Node) -> Option<Check> {
-    let needs_restore = node.inner.copies.needs_restore.load(Ordering::Relaxed);
-    needs_restore.then(|| Check {
-        name: "archive",
-        failure: Some(NEEDS_RESTORE.to_owned()),
-    })
+    node.inner.copies.failed_check.lock().clone()
+}
+
+fn fail_check(node: &Node, name: &'static str, why: &str) {
+    let failure = Some(why.to_owned());
+    *node.inner.copies.failed_check.lock() = Some(Check { name, failure });
 }
 
 /// Returns once the archive is no reason to refuse clients. The node must have caught up.
 pub(crate) async fn wait_until_allowed(node: &Node, archive: &Archive) {
-    if !is_new_and_empty(node) || !is_known_to_have_data(archive).await {
+    // Another member may accept a write: it has read the archive, lacks --archive, or runs an earlier release.
+    let first_write = async {
+        while is_new_and_empty(node) {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = first_write => {}
+        () = confirm_empty_archive(node, archive) => {}
+    }
+    *node.inner.copies.failed_check.lock() = None;
+}
+
+/// Never returns if the archive has data that this cluster has lost.
+async fn confirm_empty_archive(node: &Node, archive: &Archive) {
+    if !has_data_once_readable(node, archive).await {
         return;
     }
 
@@ -45,16 +65,12 @@ pub(crate) async fn wait_until_allowed(node: &Node, archive: &Archive) {
     if !is_new_and_empty(node) {
         return;
     }
+
+    fail_check(node, "archive", NEEDS_RESTORE);
     if has_caught_up {
         tracing::error!(%archive, "{NEEDS_RESTORE}");
     }
-
-    node.inner.copies.needs_restore.store(true, Ordering::Relaxed);
-    // A member without --archive, or of an earlier release, can still accept a write.
-    while is_new_and_empty(node) {
-        sleep(POLL_INTERVAL).await;
-    }
-    node.inner.copies.needs_restore.store(false, Ordering::Relaxed);
+    std::future::pending().await
 }
 
 /// Whether the cluster is empty, although it is no standby and was not restored to an empty state.
@@ -67,17 +83,18 @@ fn is_new_and_empty(node: &Node) -> bool {
     node.store().with_state(State::is_unused) && !node.is_descendant() && !has_ancestors
 }
 
-async fn is_known_to_have_data(archive: &Archive) -> bool {
-    let error = match timeout(EMPTY_CHECK_TIMEOUT, has_data(archive)).await {
-        Ok(Ok(has_data)) => return has_data,
-        Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("no answer within {} s", EMPTY_CHECK_TIMEOUT.as_secs()),
-    };
-    tracing::warn!(
-        error,
-        "serving an empty store without knowing whether the archive has data"
-    );
-    false
+async fn has_data_once_readable(node: &Node, archive: &Archive) -> bool {
+    loop {
+        let error = match has_data(archive).await {
+            Ok(has_data) => return has_data,
+            Err(error) => error,
+        };
+        if failed_check(node).is_none() {
+            fail_check(node, "archive_access", NEEDS_ACCESS);
+            tracing::error!(%archive, %error, "{NEEDS_ACCESS}");
+        }
+        sleep(RETRY_PAUSE).await;
+    }
 }
 
 async fn has_data(archive: &Archive) -> Result<bool, ArchiveError> {

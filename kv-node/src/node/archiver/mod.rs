@@ -10,20 +10,21 @@
 //! | `source` | supplies changes to the shipper; the final upload at shutdown |
 //! | `upkeep` | audits and full backups; merging and retention |
 //! | `fence` | stops the writes of the cluster when another one takes over |
-//! | `empty_cluster` | keeps an empty cluster from serving if its archive has data |
+//! | `rollback` | begins a new lineage, or fences the cluster again, after its disks were rolled back |
+//! | `empty_cluster` | keeps an empty cluster from serving if its archive may have data |
 //! | `unarchived` | keeps compacted revisions until they are archived |
 
 pub(crate) mod empty_cluster;
 mod fence;
 pub(crate) mod policy;
+mod rollback;
 mod source;
 pub(crate) mod unarchived;
 mod upkeep;
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
-use kv_archive::{Archive, ArchiveError, Head, Shipped, Shipper, internals::NOT_ENCRYPTING};
-use kv_core::internals::{Lineage, LogCommand};
+use kv_archive::{Archive, ArchiveError, Head, Shipped, Shipper};
 use kv_proto::copies;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
@@ -71,6 +72,10 @@ pub(crate) async fn run(node: Node, archive: Archive, options: CopyOptions, writ
             () = archiver.shipping.restart_on_panic("upload changes to the archive", work) => {}
         }
         publish(&node, None);
+        node.inner
+            .copies
+            .is_archive_foreign
+            .store(false, Ordering::Relaxed);
     }
 }
 
@@ -119,6 +124,8 @@ struct Shared {
     gap: Option<(i64, i64)>,
     /// Whether the cluster is a standby, for which there is nothing to upload.
     is_idle: bool,
+    /// Whether uploads fail until an operator changes the flags.
+    is_refused: bool,
     timelines: Vec<copies::Timeline>,
 }
 
@@ -130,11 +137,7 @@ impl Archiver<'_> {
         report.url = self.archive.to_string();
         let failures = [&self.shipping, &self.backing_up, &self.tidying, &self.fencing];
         report.error = failures.into_iter().find_map(LastFailure::get);
-        let refusals = [ArchiveError::Foreign.to_string(), NOT_ENCRYPTING.to_owned()];
-        report.is_refused = report
-            .error
-            .as_ref()
-            .is_some_and(|error| refusals.contains(error));
+        report.is_refused = state.is_refused && report.error.is_some();
         report.timeline = state.head.as_ref().map(|head| head.timeline);
         report.revision = state.head.as_ref().map(|head| head.header.to.revision);
         report.gap = state.gap;
@@ -163,11 +166,9 @@ impl Archiver<'_> {
         let mut shipper = Shipper::new(self.archive.clone());
         loop {
             let began = Instant::now();
-            let shipped = note(
-                &self.shipping,
-                "upload changes to the archive",
-                self.step(&mut shipper).await,
-            );
+            let shipped = self.step(&mut shipper).await;
+            self.note_refusal(shipped.as_ref().err());
+            let shipped = note(&self.shipping, "upload changes to the archive", shipped);
             self.learn(&shipper, shipped, began);
             if !matches!(shipped, Some(Shipped::Some | Shipped::Gap(_))) {
                 sleep_until(began + SHIP_INTERVAL).await;
@@ -194,19 +195,16 @@ impl Archiver<'_> {
         node.found_history().await.map_err(not_applied)?;
         let shipped = shipper.step(&Source::leading(node, self.options)).await?;
         if let Shipped::RolledBack(shared) = shipped {
-            self.announce(format!(
-                "This cluster is missing changes that it has archived, so its disks are older copies. It begins a new lineage after revision {shared}"
-            ));
-            let amendment = node.cluster_config().amended(None, |cluster_config| {
-                let history = Lineage::founded(rand::random(), node.store().revision());
-                cluster_config.history =
-                    Some(history.forked_from(cluster_config.history.as_ref(), shared, false));
-            });
-            node.apply_in_term(self.term, &LogCommand::Amend(amendment))
-                .await
-                .map_err(not_applied)?;
+            self.handle_rollback(shared).await?;
         }
         Ok(shipped)
+    }
+
+    fn note_refusal(&self, error: Option<&ArchiveError>) {
+        let is_foreign = matches!(error, Some(ArchiveError::Foreign));
+        let reports = &self.node.inner.copies;
+        reports.is_archive_foreign.store(is_foreign, Ordering::Relaxed);
+        self.state.lock().is_refused = is_foreign || matches!(error, Some(ArchiveError::Key(_)));
     }
 
     fn learn(&self, shipper: &Shipper, shipped: Option<Shipped>, began: Instant) {

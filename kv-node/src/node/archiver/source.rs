@@ -6,6 +6,7 @@ use kv_archive::{
     ArchiveError, Cluster, Shipper,
     internals::{NOT_ENCRYPTING, Writer},
 };
+use kv_backup::internals::Terms;
 use kv_core::{Changes, Position};
 use tokio::time::{Instant, timeout};
 
@@ -75,6 +76,10 @@ impl Cluster for Source<'_> {
             .history
             .clone()
             .map(|lineage| Writer { incarnation, lineage })
+    }
+
+    fn terms(&self) -> Option<Terms> {
+        self.node.applied_terms()
     }
 
     fn may_stop_encrypting(&self) -> bool {

@@ -7,10 +7,10 @@ use std::{
     fs, io,
     ops::Range,
     path::{Path, PathBuf},
+    sync::atomic::Ordering,
     time::Duration,
 };
 
-use kv_archive::ArchiveError;
 use kv_core::State;
 use kv_process::private;
 use kv_store::{
@@ -105,7 +105,7 @@ fn has_archive(node: &Node, options: &CopyOptions) -> bool {
 fn archived_revision(node: &Node, options: &CopyOptions) -> Option<i64> {
     node.inner.leadership.own_term()?;
     match node.copies().archive {
-        Some(report) if report.error == Some(ArchiveError::Foreign.to_string()) => Some(NOTHING_NEEDED),
+        Some(_) if node.inner.copies.is_archive_foreign.load(Ordering::Relaxed) => Some(NOTHING_NEEDED),
         Some(report) => report.revision,
         None => (!has_archive(node, options)).then_some(NOTHING_NEEDED),
     }

@@ -93,7 +93,7 @@ pub(crate) async fn stream_of(
 }
 
 /// The terms of a node's log, in the form that backups record.
-pub(super) fn terms_of(history: &TermHistory) -> Option<Terms> {
+pub(crate) fn terms_of(history: &TermHistory) -> Option<Terms> {
     let log = history.summary()?;
     let terms = log.terms.iter().map(|record| Term {
         number: record.term,

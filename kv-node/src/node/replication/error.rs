@@ -24,6 +24,8 @@ pub(super) enum ReplicationError {
          with --force; otherwise check --standby-of, or stop all members, move their data directories aside, and start them again"
     )]
     OtherHistory,
+    #[error("the source has restarted with an older log, so its history is compared again")]
+    LogChanged,
     #[error("the source has the same ID as this cluster: give the standby another --initial-cluster-token")]
     SameId,
     #[error("the source is at revision {0}, which is behind this cluster")]

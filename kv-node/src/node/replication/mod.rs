@@ -6,6 +6,7 @@
 //! | `driver` | executes those decisions, and publishes the status |
 //! | `replicator`, `seed` | apply the stream of changes; and a full backup, where the stream does not reach back far enough |
 //! | `copy` | divides a copy into entries of the log |
+//! | `source_log` | detects a rollback of the source by the terms of its log |
 //! | `takeover` | the last steps of a promotion |
 //! | `rivals` | which of two primaries must stop |
 //! | `upstream` | a cluster or an archive as the source |
@@ -19,5 +20,6 @@ mod replicator;
 mod rivals;
 mod role;
 mod seed;
+pub(crate) mod source_log;
 mod takeover;
 mod upstream;

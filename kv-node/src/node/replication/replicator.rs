@@ -2,7 +2,8 @@
 //!
 //! A source whose disks were rolled back keeps its lineage ID, and its next compaction erases the evidence. The standby therefore stores
 //! the dispute in its replicated configuration. It then copies nothing until the source shows the standby's last revision with the same
-//! timestamp, which means that the right disks are back. A full backup cannot prove that.
+//! timestamp, which means that the right disks are back. A full backup cannot prove that. `source_log` finds the rollbacks that
+//! revisions do not show.
 
 use std::{path::Path, time::Duration};
 
@@ -17,7 +18,8 @@ use super::{
     error::ReplicationError,
     failover::SourceStatus,
     rivals, seed,
-    upstream::{self, Cursor, Fetched, Next, Transfer, Wanted},
+    source_log::SourceHistory,
+    upstream::{Cursor, Fetched, Next, Transfer, Wanted},
 };
 use crate::{
     node::change_stream::{POLL_INTERVAL, Upstream},
@@ -111,6 +113,8 @@ impl<'a> Replicator<'a> {
                     .await?
             }
         };
+        self.leader.check_source_log(cursor.source.as_ref()).await?;
+
         let mut heard = SourceStatus {
             is_complete: true,
             ..SourceStatus::default()
@@ -135,7 +139,7 @@ impl<'a> Replicator<'a> {
                     self.record_dispute(evidence, theirs).await?;
                     self.check(&changes, wanted, theirs, evidence)?;
                     self.join(role, theirs).await?;
-                    self.apply(*changes).await?;
+                    self.apply(*changes, cursor.source.as_ref()).await?;
                     self.source_history = cursor.history.clone();
                     heard.role = cursor.role;
                 }
@@ -204,8 +208,10 @@ impl<'a> Replicator<'a> {
         } else {
             Evidence::Lacking
         };
-        let theirs = upstream::lineage(history.as_deref())?;
-        self.record_dispute(evidence, theirs.as_ref()).await
+        let theirs = SourceHistory::parse(history.as_deref())?;
+        self.leader.check_source_log(theirs.as_ref()).await?;
+        self.record_dispute(evidence, theirs.as_ref().map(|theirs| &theirs.lineage))
+            .await
     }
 
     /// Whether the source has compacted this cluster's last revision, so that only a full backup can show whether it had the same one.
@@ -297,7 +303,7 @@ impl<'a> Replicator<'a> {
         Ok(())
     }
 
-    async fn apply(&self, changes: Changes) -> Result<(), ReplicationError> {
+    async fn apply(&self, changes: Changes, source: Option<&SourceHistory>) -> Result<(), ReplicationError> {
         let store = self.leader.node.store();
         let is_compacted = (store.compacted() + 1..=changes.to.revision).contains(&changes.compacted);
         if changes.is_empty() && !is_compacted {
@@ -315,6 +321,12 @@ impl<'a> Replicator<'a> {
         let (copied, authors) = changes
             .into_copy(own.unwrap_or_default(), secret)
             .map_err(|_| ReplicationError::Unreadable)?;
+
+        // Entries without data, such as those of an election, are no loss. A standby that was upgraded has data but no position yet.
+        let has_data = !copied.records.is_empty() || copied.leases.is_some() || copied.auth.is_some();
+        if has_data || (self.leader.node.cluster_config().copied_position.is_none() && !self.is_unused()) {
+            self.leader.store_position(source).await?;
+        }
         self.leader.copy(copied, &authors, 0).await
     }
 
@@ -351,7 +363,12 @@ impl<'a> Replicator<'a> {
 
     async fn copy_backup(&self, wanted: Wanted<'_>) -> Result<(), ReplicationError> {
         let node = self.leader.node;
-        let Fetched { database, history } = self.fetched.as_ref().expect("it has been fetched");
+        let Fetched {
+            database,
+            source,
+            history,
+        } = self.fetched.as_ref().expect("it has been fetched");
+        self.leader.check_source_log(source.as_ref()).await?;
         let summary = block_in_place(|| database.check())?;
         self.transfer.add(1);
         let own = node.store().revision();
@@ -376,6 +393,7 @@ impl<'a> Replicator<'a> {
             return Err(ReplicationError::BadBackup);
         }
         self.join(node.role(), history.as_ref()).await?;
+        self.leader.store_position(source.as_ref()).await?;
         seed::copy(self.leader, wanted.cluster_id, database, &summary, self.transfer).await
     }
 

@@ -5,18 +5,20 @@
 use kv_client::Client;
 use kv_core::{
     Source, State,
-    internals::{Epoch, Lineage},
+    internals::{Epoch, Evidence, Lineage},
 };
 use tokio::time::Instant;
 
-use super::{copy::Leader, error::ReplicationError, upstream};
-use crate::node::change_stream::Upstream;
+use super::{copy::Leader, error::ReplicationError, source_log::SourceHistory, upstream};
+use crate::{format::types::CopiedPosition, node::change_stream::Upstream};
 
 /// A cluster that accepts writes.
 struct Primary {
     cluster_id: u64,
     epoch: Epoch,
     lineage: Option<Lineage>,
+    /// Whether it has lost an entry that this node's cluster copied from it.
+    is_rolled_back: bool,
 }
 
 /// Fences this cluster or the other one, if both accept writes and one has replaced the other.
@@ -31,8 +33,9 @@ pub(super) async fn fence_loser(
         cluster_id: node.identity().cluster_id,
         epoch: Epoch::of(node.store().revision()),
         lineage: cluster_config.history.clone(),
+        is_rolled_back: false,
     };
-    let Some(other) = other_primary(upstream, client).await? else {
+    let Some(other) = other_primary(upstream, client, cluster_config.copied_position).await? else {
         return Ok(());
     };
 
@@ -57,14 +60,24 @@ pub(super) async fn fence_loser(
     }
 }
 
-async fn other_primary(upstream: &Upstream, client: &Client) -> Result<Option<Primary>, ReplicationError> {
+async fn other_primary(
+    upstream: &Upstream,
+    client: &Client,
+    copied: Option<CopiedPosition>,
+) -> Result<Option<Primary>, ReplicationError> {
     match client.standby_and_history().await {
         // An empty cluster is no rival, because it may be about to become the standby.
         Ok((history, other)) if other.source.is_none() && other.revision > State::FIRST_REVISION => {
+            let history = SourceHistory::parse(history.as_deref())?;
+            let evidence = history
+                .as_ref()
+                .zip(copied)
+                .map(|(history, copied)| history.evidence_of(copied));
             Ok(Some(Primary {
                 cluster_id: upstream.cluster_id().await?,
                 epoch: Epoch::of(other.revision),
-                lineage: upstream::lineage(history.as_deref())?,
+                lineage: history.map(|history| history.lineage),
+                is_rolled_back: evidence == Some(Evidence::Contradicts),
             }))
         }
         Err(refused) if refused.is_refusal() => Err(refused.into()),
@@ -85,7 +98,9 @@ impl Primary {
         let by_handover = self.epoch == other.epoch
             && (own.id, own.since) == (theirs.id, theirs.since)
             && own.promotions > theirs.promotions;
-        by_force || by_handover
+        // It then begins a new lineage if its archive shows the rollback, but not the takeover.
+        let has_new_lineage = other.is_rolled_back && self.epoch >= other.epoch && own.id != theirs.id;
+        by_force || by_handover || has_new_lineage
     }
 
     /// Whether it may have taken over by force under release 0.1.2, which left no evidence but the epoch.

@@ -18,13 +18,13 @@ use kv_backup::etcd::Database;
 use kv_client::Client;
 use kv_core::{
     Changes, Position, Source, StandbyChange,
-    internals::{Lineage, PrimaryTerm, Role},
+    internals::{Evidence, Lineage, PrimaryTerm, Role},
 };
 use kv_proto::copies::Download;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::error::ReplicationError;
+use super::{error::ReplicationError, source_log::SourceHistory};
 use crate::{node::change_stream::Upstream, runtime::blocking::block_in_place};
 
 /// How often a standby checks whether its source has begun a new timeline. The old timeline would only appear idle.
@@ -75,6 +75,8 @@ impl Next {
 pub(super) struct Cursor {
     /// If the source is a cluster: the index in its log up to which the standby has the metadata.
     index: u64,
+    /// If the source is a cluster: how it has described itself in its last answer.
+    pub source: Option<SourceHistory>,
     /// If the source is an archive: the timeline's number and reader. `refreshed_at` is when it was last known to be the source's latest.
     log: Option<(u32, LogReader)>,
     refreshed_at: Option<Instant>,
@@ -144,6 +146,8 @@ impl Transfer {
 /// A full backup of the source, in a file without a name.
 pub(super) struct Fetched {
     pub database: Database<File>,
+    /// If the source is a cluster: how it has described itself after the download.
+    pub source: Option<SourceHistory>,
     pub history: Option<Lineage>,
 }
 
@@ -193,19 +197,7 @@ impl Upstream {
     ) -> Result<Next, ReplicationError> {
         let next = match self {
             Upstream::Archive(archive) => next_in_archive(archive, cursor, wanted, revision).await?,
-            Upstream::Cluster(client, _) => {
-                let (history, encoded) = client
-                    .changes_and_history(revision, cursor.index, &|bytes| transfer.add(bytes))
-                    .await?;
-                cursor.history = lineage(history.as_deref())?;
-                if encoded.is_empty() {
-                    return Ok(Next::Backup);
-                }
-                let changes =
-                    block_in_place(|| Changes::from_bytes(&encoded)).ok_or(ReplicationError::Unreadable)?;
-                cursor.index = changes.to.index;
-                Next::Changes(changes.into())
-            }
+            Upstream::Cluster(client, _) => next_in_cluster(client, cursor, revision, transfer).await?,
         };
         if let Next::Changes(changes) = &next {
             cursor.role = changes
@@ -231,6 +223,7 @@ impl Upstream {
                 let database = archive.get_backup(newest, dir, &|_| {}).await?;
                 Ok(Fetched {
                     database,
+                    source: None,
                     history: timeline.lineage().cloned(),
                 })
             }
@@ -283,6 +276,35 @@ impl Upstream {
             Upstream::Archive(archive) => set_fence(archive, wanted, None).await,
         }
     }
+}
+
+async fn next_in_cluster(
+    client: &Client,
+    cursor: &mut Cursor,
+    revision: i64,
+    transfer: &Transfer,
+) -> Result<Next, ReplicationError> {
+    let (header, encoded) = client
+        .changes_and_history(revision, cursor.index, &|bytes| transfer.add(bytes))
+        .await?;
+    let source = SourceHistory::parse(header.as_deref())?;
+
+    // The client's retries can hide a restart. The answer omits the terms before the cursor, so only a new cursor shows what is lost.
+    let previous = cursor.source.as_ref().and_then(SourceHistory::position);
+    if let Some((source, previous)) = source.as_ref().zip(previous)
+        && source.evidence_of(previous) == Evidence::Contradicts
+    {
+        return Err(ReplicationError::LogChanged);
+    }
+
+    cursor.history = source.as_ref().map(|source| source.lineage.clone());
+    cursor.source = source;
+    if encoded.is_empty() {
+        return Ok(Next::Backup);
+    }
+    let changes = block_in_place(|| Changes::from_bytes(&encoded)).ok_or(ReplicationError::Unreadable)?;
+    cursor.index = changes.to.index;
+    Ok(Next::Changes(changes.into()))
 }
 
 async fn next_in_archive(
@@ -426,28 +448,23 @@ pub(super) async fn fence(
         .map(drop)?)
 }
 
-pub(super) fn lineage(header: Option<&[u8]>) -> Result<Option<Lineage>, ReplicationError> {
-    header
-        .map(serde_json::from_slice)
-        .transpose()
-        .map_err(|_| ReplicationError::Unreadable)
-}
-
-async fn history_of(client: &Client) -> Result<Option<Lineage>, ReplicationError> {
-    lineage(client.standby_and_history().await?.0.as_deref())
+async fn history_of(client: &Client) -> Result<Option<SourceHistory>, ReplicationError> {
+    SourceHistory::parse(client.standby_and_history().await?.0.as_deref())
 }
 
 /// A backup does not name its history, so the source must have had the same one before and after it.
 async fn fetched_from(
     client: &Client,
     file: File,
-    history: Option<Lineage>,
+    before: Option<SourceHistory>,
 ) -> Result<Fetched, ReplicationError> {
-    let id = |history: &Lineage| history.id;
-    if history_of(client).await?.as_ref().map(id) == history.as_ref().map(id) {
+    let after = history_of(client).await?;
+    let id = |history: &SourceHistory| history.lineage.id;
+    if after.as_ref().map(id) == before.as_ref().map(id) {
         Ok(Fetched {
             database: Database::open(file)?,
-            history,
+            history: before.map(|before| before.lineage),
+            source: after,
         })
     } else {
         Err(ReplicationError::BadBackup)

@@ -8,7 +8,7 @@ use kv_proto::{
 use super::{
     case::Case,
     finding::{Code, Finding},
-    summary::{is_in_standby, needs_restore},
+    summary::{is_in_standby, needs_archive_access, needs_restore},
 };
 use crate::consensus::health::limits;
 
@@ -18,6 +18,13 @@ pub(super) fn find(case: &Case<'_>, copies: &Copies) -> Vec<Finding> {
             Code::Archive,
             "This cluster is empty, but its archive has data, so it serves no clients.",
             "Stop all members, move their data directories aside, and restore the archive with `quorate snapshot restore`. To begin empty, restart them with another --archive URL.",
+        )];
+    }
+    if needs_archive_access(case.cluster) {
+        return vec![Finding::error(
+            Code::Archive,
+            "This cluster is empty, and serves no clients until it can read its archive.",
+            "The members' logs name the error. To begin without the archive, restart them with --archive none.",
         )];
     }
 

@@ -155,7 +155,7 @@ pub(super) fn of_checks(case: &Case<'_>, known: &[Finding]) -> Vec<Finding> {
             .iter()
             .map(|failing| failing.split_once(": ").unwrap_or(("", failing)));
         let checks = checks.filter(|(check, _)| match *check {
-            "leader" | "standby" | "archive" => false,
+            "leader" | "standby" | "archive" | "archive_access" => false,
             "caught_up" => ![Code::DiskStalled, Code::DiskFull, Code::HistoryForked]
                 .into_iter()
                 .any(has),

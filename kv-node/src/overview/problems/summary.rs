@@ -23,7 +23,7 @@ pub(in crate::overview) fn availability(
         let node = member.node.as_ref().filter(|_| member.id == *leader);
         node.is_some_and(|node| node.quota_bytes > 0 && node.db_used_bytes >= node.quota_bytes)
     };
-    if is_standby(cluster, copies) || needs_restore(cluster) {
+    if is_standby(cluster, copies) || needs_restore(cluster) || needs_archive_access(cluster) {
         return "Reads and writes are rejected";
     }
     if !cluster.alarms.is_empty()
@@ -48,10 +48,19 @@ fn is_standby(cluster: &Cluster, copies: &Copies) -> bool {
 
 /// Whether members refuse clients because the cluster is empty, and its archive has data.
 pub(super) fn needs_restore(cluster: &Cluster) -> bool {
+    any_member_fails(cluster, "archive")
+}
+
+/// Whether members refuse clients because the cluster is empty, and they cannot read its archive.
+pub(super) fn needs_archive_access(cluster: &Cluster) -> bool {
+    any_member_fails(cluster, "archive_access")
+}
+
+fn any_member_fails(cluster: &Cluster, check_name: &str) -> bool {
     let nodes = cluster.members.iter().flat_map(|member| &member.node);
     nodes
         .flat_map(|node| &node.failing)
-        .any(|check| check.starts_with("archive: "))
+        .any(|check| check.split(": ").next() == Some(check_name))
 }
 
 /// Whether the member's readiness check `standby` fails.

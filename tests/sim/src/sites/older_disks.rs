@@ -19,8 +19,11 @@ impl World {
         // With its archive, the primary would notice the rollback itself, and begin another lineage.
         primary.set_flags("");
         primary.start();
-        until("a leader", async || primary.current().await).await?;
-        self.pause(20_000..25_000).await;
+        // Otherwise the standby never sees the primary behind it, and only the terms of the log reveal the rollback.
+        if self.percent(50) {
+            until("a leader", async || primary.current().await).await?;
+            self.pause(20_000..25_000).await;
+        }
 
         standby.kill();
         self.overtake_and_compact(primary, copied).await?;

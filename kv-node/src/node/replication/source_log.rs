@@ -1,0 +1,219 @@
+//! Detects a rollback of a standby's source by the terms of its Raft log.
+//!
+//! Revisions do not show every rollback: a compaction erases them, and leases, users and roles have none. So a primary describes its log
+//! in each answer. The standby stores the last entry before it copies anything, and expects that entry in all later answers.
+//!
+//! Members answer after a read barrier, so lag cannot explain a missing entry. A source that is a standby describes no log, because it
+//! recovers from a rollback by copying again. Neither do releases up to 0.1.4.
+
+use kv_backup::internals::{Term, Terms};
+use kv_core::{
+    State,
+    internals::{Evidence, Lineage, LogCommand},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{copy::Leader, error::ReplicationError};
+use crate::{format::types::CopiedPosition, node::Node};
+
+/// The JSON in [`kv_proto::copies::HISTORY_HEADER`]. Earlier releases read it as a plain lineage.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct SourceHistory {
+    #[serde(flatten)]
+    pub(super) lineage: Lineage,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    log: Option<SourceLog>,
+}
+
+/// The applied part of a primary's log.
+#[derive(Clone, Serialize, Deserialize)]
+struct SourceLog {
+    incarnation: u64,
+    /// The number, first index and ID of each term. Field names would make the header too large for common proxies.
+    terms: Vec<(u64, u64, Option<u64>)>,
+    last_index: u64,
+}
+
+impl SourceLog {
+    fn new(incarnation: u64, log: &Terms, from_index: u64) -> SourceLog {
+        let first = log.terms.iter().rposition(|term| term.first_index <= from_index);
+        let terms = log.terms.iter().skip(first.unwrap_or(0));
+        SourceLog {
+            incarnation,
+            terms: terms
+                .map(|term| (term.number, term.first_index, term.id))
+                .collect(),
+            last_index: log.last_index,
+        }
+    }
+
+    fn terms(&self) -> Terms {
+        let terms = self.terms.iter().map(|&(number, first_index, id)| Term {
+            number,
+            first_index,
+            id,
+        });
+        Terms {
+            terms: terms.collect(),
+            last_index: self.last_index,
+        }
+    }
+}
+
+impl SourceHistory {
+    /// Describes this node's cluster, without the terms that end before `from_index`. `None` until it has a lineage.
+    pub(crate) fn of(node: &Node, from_index: u64) -> Option<SourceHistory> {
+        let terms = node.applied_terms().filter(|_| !node.is_standby());
+        let cluster_config = node.cluster_config();
+        Some(SourceHistory {
+            lineage: cluster_config.history.clone()?,
+            log: terms.map(|terms| SourceLog::new(cluster_config.incarnation, &terms, from_index)),
+        })
+    }
+
+    pub(super) fn parse(header: Option<&[u8]>) -> Result<Option<SourceHistory>, ReplicationError> {
+        let parsed = header.map(serde_json::from_slice).transpose();
+        parsed.map_err(|_| ReplicationError::Unreadable)
+    }
+
+    /// The source's last applied entry.
+    pub(super) fn position(&self) -> Option<CopiedPosition> {
+        let log = self.log.as_ref()?;
+        Some(CopiedPosition {
+            incarnation: log.incarnation,
+            promotions: self.lineage.promotions,
+            entry: log.terms().end()?,
+            is_lost: false,
+        })
+    }
+
+    /// Whether the source still has the entry at an earlier position.
+    pub(super) fn evidence_of(&self, position: CopiedPosition) -> Evidence {
+        planted!("source-rollback-forgotten" => return Evidence::Lacking);
+        // A cluster that was rolled back as a standby has copied everything again before its promotion.
+        if self.lineage.promotions > position.promotions {
+            return Evidence::Lacking;
+        }
+        match &self.log {
+            Some(log) if log.incarnation == position.incarnation => log.terms().evidence_of(position.entry),
+            _ => Evidence::Lacking,
+        }
+    }
+}
+
+impl Leader<'_> {
+    /// Fails if the source has lost the stored position, and keeps failing until the source shows it again.
+    pub(super) async fn check_source_log(
+        self,
+        source: Option<&SourceHistory>,
+    ) -> Result<(), ReplicationError> {
+        let seen = self.node.cluster_config();
+        let (Some(position), Some(own), Some(source)) = (seen.copied_position, &seen.history, source) else {
+            return Ok(());
+        };
+        // Another lineage is rejected anyway, and an empty standby has nothing to lose.
+        if own.id != source.lineage.id || self.node.store().with_state(State::is_unused) {
+            return Ok(());
+        }
+
+        let was_lost = position.is_lost && seen.disputed == Some(own.id);
+        let is_lost = match source.evidence_of(position) {
+            Evidence::Contradicts => true,
+            Evidence::Confirms => false,
+            Evidence::Lacking => was_lost,
+        };
+        if is_lost != was_lost {
+            let amendment = seen.amended(None, |cluster_config| {
+                cluster_config.copied_position = Some(CopiedPosition { is_lost, ..position });
+                // Only the last revision ends the dispute: an earlier release may have copied more without storing its position.
+                cluster_config.disputed = Some(own.id);
+            });
+            self.node
+                .apply_in_term(self.term, &LogCommand::Amend(amendment))
+                .await?;
+        }
+        if is_lost {
+            Err(ReplicationError::OtherHistory)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Stores the position of a source that has passed [`Leader::check_source_log`]. Call it before the copy, so that no crash leaves
+    /// data beyond the stored position.
+    pub(super) async fn store_position(self, source: Option<&SourceHistory>) -> Result<(), ReplicationError> {
+        let position = source.and_then(SourceHistory::position);
+        let seen = self.node.cluster_config();
+        if position.is_none() || position == seen.copied_position || !self.node.may_amend() {
+            return Ok(());
+        }
+
+        let amendment = seen.amended(None, |cluster_config| cluster_config.copied_position = position);
+        Ok(self
+            .node
+            .apply_in_term(self.term, &LogCommand::Amend(amendment))
+            .await?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn source(incarnation: u64, terms: &[(u64, u64, Option<u64>)]) -> SourceHistory {
+        SourceHistory {
+            lineage: Lineage::founded(u64::MAX, 9).forked_from(None, 9, false),
+            log: Some(SourceLog {
+                incarnation,
+                terms: terms.to_vec(),
+                last_index: 30,
+            }),
+        }
+    }
+
+    #[test]
+    fn only_another_entry_in_the_same_cluster_is_a_rollback() {
+        let first = (1, 1, Some(11));
+        let position = source(7, &[first]).position().unwrap();
+        for (incarnation, terms, expected) in [
+            (7, vec![first], Evidence::Confirms),
+            (7, vec![first, (2, 30, Some(22))], Evidence::Contradicts),
+            (7, vec![(1, 1, Some(12))], Evidence::Contradicts),
+            (8, vec![(1, 1, Some(12))], Evidence::Lacking),
+            (7, vec![(1, 1, None)], Evidence::Lacking),
+            (7, vec![], Evidence::Lacking),
+        ] {
+            assert_eq!(
+                source(incarnation, &terms).evidence_of(position),
+                expected,
+                "{terms:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_later_promotion_makes_the_position_obsolete() {
+        let position = source(7, &[(1, 1, Some(11))]).position().unwrap();
+        let mut promoted = source(7, &[(1, 1, Some(12))]);
+        promoted.lineage.promotions += 2;
+        assert_eq!(promoted.evidence_of(position), Evidence::Lacking);
+    }
+
+    #[test]
+    fn release_0_1_4_and_this_one_read_each_others_headers() {
+        let current = source(7, &[(1, 1, Some(11))]);
+        let header = serde_json::to_vec(&current).unwrap();
+        assert_eq!(
+            serde_json::from_slice::<Lineage>(&header).unwrap(),
+            current.lineage
+        );
+
+        let header = serde_json::to_vec(&current.lineage).unwrap();
+        let earlier = SourceHistory::parse(Some(&header)).unwrap().unwrap();
+        assert_eq!(earlier.lineage, current.lineage);
+        assert_eq!(
+            earlier.evidence_of(current.position().unwrap()),
+            Evidence::Lacking
+        );
+    }
+}
