@@ -3,6 +3,9 @@
 //! A rejected call makes both members ask the others for their summaries. A node also stores the address of a caller with a conflicting log,
 //! because an initial member that has lost its disk knows none of the members that joined later.
 //!
+//! Both the question and the answer carry all remembered terms if their receiver is too far behind for a short summary. So it does not
+//! matter which of the two members can call the other.
+//!
 //! A cluster ID does not prove membership: wiped machines derive the old IDs from their flags. A node with a conflicting log is therefore
 //! ignored as an outsider, unless it is a stored member, or has joined a cluster in which this node has run.
 
@@ -49,7 +52,12 @@ pub(crate) fn add_to(
 ) -> Calls {
     let local = local.clone();
     calls.with(CALL, history, move |history, asked: WithLog<Question>| {
-        let report = report(asked.request.cluster_id);
+        let mut report = report(asked.request.cluster_id);
+        if let Some((report, theirs)) = report.as_mut().zip(asked.log.as_ref()) {
+            history.note_peer_summary(theirs);
+            report.log = history.summary_for(Some(theirs)).or(report.log.take());
+        }
+
         let conflicts = |report: &LogReport| asked.log.as_ref().is_some_and(|log| report.conflicts_with(log));
         // The caller may be the only member that knows both sides.
         if report.as_ref().is_some_and(conflicts) {
@@ -94,7 +102,7 @@ pub(crate) fn add_while_starting(calls: Calls, history: &TermHistory, local: &Ar
         (identity.cluster_id == Some(cluster_id)).then(|| LogReport {
             member_id: identity.node_id,
             log: own.summary().or(empty),
-            is_outvoted: own.is_outvoted(),
+            is_outvoted: own.is_outvoted() || !identity.outvoted_by.is_empty(),
             ..LogReport::default()
         })
     })
@@ -160,7 +168,7 @@ impl LogSurvey {
         self.peers.retain(&urls);
         let cluster_id = identity.cluster_id.unwrap_or_default();
         let url = own.address().cloned();
-        let question = WithLog::of(self.peers.history(), Question { cluster_id, url });
+        let question = Question { cluster_id, url };
         let mut asked: FuturesUnordered<_> = urls
             .iter()
             .map(|url| self.ask(url, &question, &identity))
@@ -168,7 +176,9 @@ impl LogSurvey {
         while asked.next().await.is_some() {}
     }
 
-    async fn ask(&self, url: &str, question: &WithLog<Question>, own: &Identity) {
+    async fn ask(&self, url: &str, request: &Question, own: &Identity) {
+        let log = self.peers.summary_for(url);
+        let question = &WithLog { request, log };
         let call = self
             .client
             .call::<Option<LogReport>>(url, CALL, question, self.timeout);
@@ -209,7 +219,7 @@ impl LogSurvey {
         }
 
         // A member that has joined since this node's disk was written continues its log.
-        let own_log = self.peers.history().summary().unwrap_or_default();
+        let own_log = self.peers.history().full_summary().unwrap_or_default();
         let is_ahead = report.log.as_ref().is_some_and(|log| log.end() >= own_log.end());
         if is_ahead && !report.conflicts_with(&own_log) {
             return Ok(false);

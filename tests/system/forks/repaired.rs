@@ -1,4 +1,4 @@
-//! Real forks: two members are restored and written to while the third is away.
+//! Real forks: two members are restored and written to while the third is away, or an initial member starts again without its data.
 
 use std::path::Path;
 
@@ -207,4 +207,44 @@ async fn a_forked_member_with_join_keeps_its_data_until_it_is_moved_aside() {
     fork.rig.cluster.nodes[fork.intact].start_again();
     assert_eq!(fork.rig.pairs_in(&old).await, OF_INTACT);
     fork.rig.is_healthy_with(OF_MAJORITY).await;
+}
+
+/// Three voters with `a=old`, of which the first has created the cluster alone.
+async fn grown_to_three() -> Rig {
+    let mut rig = Rig::start_with_one_of(3).await;
+    rig.put(0, "a=old").await;
+    for at in [1, 2] {
+        rig.add_and_start(at, 0, &rig.member_add(at)).await;
+        rig.cluster.ready().await;
+    }
+    rig.is_healthy_with("a=old").await;
+    rig
+}
+
+#[tokio::test]
+async fn an_outvoted_sole_voter_serves_only_after_the_printed_recovery() {
+    let mut rig = grown_to_three().await;
+    rig.cluster.kill_all();
+    rig.cluster.wipe(0);
+    rig.cluster.nodes[0].start_again();
+    rig.cluster.ready().await;
+    rig.put(0, "a=new").await;
+
+    rig.cluster.nodes[1].start_again();
+    rig.cluster.nodes[2].start_again();
+    rig.until_prints(0, "quorate status", "quorate recover").await;
+    rig.cluster.nodes[0].terminate(DEADLINE).await;
+    rig.move_aside(1).await;
+    rig.move_aside(2).await;
+
+    rig.cluster.nodes[0].start_again();
+    let status = rig.until_prints(0, "quorate status", "quorate recover").await;
+    rig.refuses_reads(0).await;
+
+    let kept = rig.move_aside(0).await;
+    let recover = command_in(&status, "quorate recover").replace("DATA_DIR", kept.to_str().unwrap());
+    let recover = recover.replace("NEW_DIR", rig.data_dir(0).to_str().unwrap());
+    rig.run(0, &(recover + " --yes")).await;
+    rig.cluster.nodes[0].start_again();
+    rig.all_have("a=new").await;
 }

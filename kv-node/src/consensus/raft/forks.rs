@@ -3,6 +3,9 @@
 //!
 //! A node cannot tell whether its disk is an older copy, and a majority of such nodes would elect a leader that lacks acknowledged
 //! writes. So until a node has caught up, it votes for no candidate that is behind a member that it can reach.
+//!
+//! Two sides with different voters can each have a quorum. A node that has yielded to the leader of such a side stores that verdict,
+//! because it cannot tell whether a silent rival was given up or still serves behind a partition.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,6 +39,9 @@ pub(crate) struct LogReport {
     pub has_quorum: bool,
     /// Whether the member has found that the cluster continues with another history.
     pub is_outvoted: bool,
+    /// Whether it stays outvoted when the other side stops. Release 0.1.4 never does.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_yielded: bool,
 }
 
 impl LogReport {
@@ -67,6 +73,8 @@ struct State {
     /// When the node began to take part in elections; `None` once it has caught up.
     starting_since: Option<Instant>,
     may_be_duplicate: bool,
+    /// See [`PeerLogs::outvoted_by`].
+    outvoted_by: BTreeSet<u64>,
 }
 
 impl PeerLogs {
@@ -76,6 +84,7 @@ impl PeerLogs {
             reports: BTreeMap::new(),
             starting_since: Some(Instant::now()),
             may_be_duplicate: false,
+            outvoted_by: BTreeSet::new(),
         };
         PeerLogs {
             history,
@@ -89,6 +98,10 @@ impl PeerLogs {
     }
 
     pub(crate) fn record(&self, url: &str, answer: Answer) {
+        if let Answer::Report(LogReport { log: Some(log), .. }) = &answer {
+            self.history.note_peer_summary(log);
+        }
+
         let reports = &mut self.state.lock().reports;
         let is_recent = |(_, at): &(LogReport, Instant)| at.elapsed() < self.election * REPORT_ELECTIONS;
         match answer {
@@ -96,6 +109,13 @@ impl PeerLogs {
             Answer::TimedOut if reports.get(url).is_some_and(is_recent) => {}
             Answer::TimedOut | Answer::Absent => drop(reports.remove(url)),
         }
+    }
+
+    /// The summary of this node's log that the member at a peer URL needs, according to its latest report.
+    pub(crate) fn summary_for(&self, url: &str) -> Option<LogSummary> {
+        let latest = self.state.lock().reports.get(url).cloned();
+        let theirs = latest.and_then(|(report, _)| report.log);
+        self.history.summary_for(theirs.as_ref())
     }
 
     /// Forgets the reports from all other peer URLs.
@@ -110,7 +130,7 @@ impl PeerLogs {
 
     /// The reports of the members whose history has forked from that of this node.
     pub(crate) fn conflicting(&self) -> Vec<LogReport> {
-        let own = self.history.summary().unwrap_or_default();
+        let own = self.history.full_summary().unwrap_or_default();
         let mut reports = self.reports();
         reports.retain(|report| report.conflicts_with(&own));
         reports
@@ -156,14 +176,39 @@ impl PeerLogs {
         since.is_some_and(|since| since.elapsed() < self.election * GRACE_ELECTIONS)
     }
 
+    /// The voters of the side to which this node has yielded, or none.
+    pub(crate) fn outvoted_by(&self) -> BTreeSet<u64> {
+        self.state.lock().outvoted_by.clone()
+    }
+
+    /// Restores [`PeerLogs::outvoted_by`] after a restart. It takes effect with the next [`PeerLogs::judge`].
+    pub(crate) fn restore_verdict(&self, outvoted_by: BTreeSet<u64>) {
+        self.state.lock().outvoted_by = outvoted_by;
+    }
+
     /// Decides from the latest reports whether this node is outvoted. `is_led` says whether it leads or follows a leader.
-    pub(crate) fn judge(&self, voters: &BTreeSet<u64>, is_led: bool) {
+    pub(crate) fn judge(&self, own_voters: &BTreeSet<u64>, is_led: bool) {
         let was_outvoted = self.history.is_outvoted();
-        let own = self.history.summary().unwrap_or_default();
+        let own_id = self.history.node_id().unwrap_or_default();
+        let own = self.history.full_summary().unwrap_or_default();
         let reports = self.reports();
-        let voters = later_voters(&own, &reports).unwrap_or(voters);
-        let is_outvoted = is_outvoted(voters, is_led, &self.conflicting())
+        let voters = later_voters(&own, &reports).unwrap_or(own_voters);
+
+        let mut rivals = self.conflicting();
+        for rival in &mut rivals {
+            rival.has_quorum &= !is_quorum_refuted(rival, own_id, &own, &reports);
+        }
+
+        let winners = rivals.iter().filter(|rival| prevails(rival, voters, is_led));
+        let outvoted_by = winners
+            .map(|winner| winner.voters.clone())
+            .chain([self.outvoted_by()])
+            .find(|winners| verdict_holds(winners, &own, own_voters, &reports));
+        let is_outvoted = outvoted_by.is_some()
+            || is_outvoted(voters, is_led, &rivals)
             || (was_outvoted && stays_outvoted(&own, voters, &reports));
+
+        self.state.lock().outvoted_by = outvoted_by.unwrap_or_default();
         self.history.set_outvoted(is_outvoted);
         if is_outvoted && !was_outvoted {
             tracing::error!(
@@ -234,11 +279,46 @@ fn later_voters<'a>(own: &LogSummary, reports: &'a [LogReport]) -> Option<&'a BT
 fn is_outvoted(voters: &BTreeSet<u64>, is_led: bool, conflicting: &[LogReport]) -> bool {
     let is_against = |id: &&u64| conflicting.iter().any(|report| report.member_id == **id);
     let against = voters.iter().filter(is_against).count();
-    let prevails = |other: &LogReport| {
-        let is_larger = other.voters.len() + usize::from(!is_led) > voters.len();
-        other.has_quorum && !other.is_outvoted && is_larger
-    };
-    (against > 0 && voters.len() - against <= voters.len() / 2) || conflicting.iter().any(prevails)
+    leaves_no_quorum(against, voters) || conflicting.iter().any(|rival| prevails(rival, voters, is_led))
+}
+
+fn leaves_no_quorum(against: usize, voters: &BTreeSet<u64>) -> bool {
+    against > 0 && voters.len() - against <= voters.len() / 2
+}
+
+/// Whether a rival leads more voters than this node has, or as many while this node has no leader.
+fn prevails(rival: &LogReport, voters: &BTreeSet<u64>, is_led: bool) -> bool {
+    let is_larger = rival.voters.len() + usize::from(!is_led) > voters.len();
+    rival.has_quorum && !rival.is_outvoted && is_larger
+}
+
+/// Whether so many of a rival's voters are on this node's side that its quorum must be outdated, or consist of copies of their disks.
+fn is_quorum_refuted(rival: &LogReport, own_id: u64, own: &LogSummary, reports: &[LogReport]) -> bool {
+    let Some(theirs) = &rival.log else { return false };
+    let allies = reports
+        .iter()
+        .filter(|report| report.conflicts_with(theirs) && !report.conflicts_with(own));
+    let side: BTreeSet<u64> = allies.map(|ally| ally.member_id).chain([own_id]).collect();
+    leaves_no_quorum(side.intersection(&rival.voters).count(), &rival.voters)
+}
+
+/// Whether a node must keep yielding to a side with the voters `winners`, even if none of them responds.
+///
+/// Sides with the same voters need no verdict, because only one can have a quorum. Otherwise it takes a member with this node's
+/// history to overturn it, by showing that their side has grown or still serves.
+fn verdict_holds(
+    winners: &BTreeSet<u64>,
+    own: &LogSummary,
+    voters: &BTreeSet<u64>,
+    reports: &[LogReport],
+) -> bool {
+    let continues_own = |log: &LogSummary| log.has_committed(own) && !log.conflicts_with(own);
+    let mut allies = reports.to_vec();
+    allies.retain(|report| report.log.as_ref().is_some_and(continues_own));
+
+    let voters = later_voters(own, &allies).unwrap_or(voters);
+    let side_serves = allies.iter().any(|ally| ally.has_quorum && !ally.is_outvoted);
+    winners != voters && winners.len() >= voters.len() && !side_serves
 }
 
 /// Whether a node that was outvoted remains so although its rivals have no leader, which may only mean that they hold an election. It is
@@ -371,6 +451,43 @@ mod tests {
             let voters = (1..=5).collect();
             assert_eq!(stays_outvoted(&own, &voters, &reports), expected, "{case}");
         }
+    }
+
+    #[test]
+    fn only_a_member_with_the_same_history_overturns_a_verdict() {
+        let own = summary(&LOG[..3], 2);
+        let ally = |voters| report(2, voters, Some(summary(&LOG, 3)));
+        let leader = LogReport {
+            has_quorum: true,
+            ..ally(2)
+        };
+        let crashed_rival = report(2, 3, Some(summary(&[(0, 0), (1, 7), (2, 9)], 1)));
+        for (case, reports, holds) in [
+            ("alone", vec![], true),
+            ("its whole side runs", vec![ally(2)], true),
+            ("a rival has lost its commit index", vec![crashed_rival], true),
+            (
+                "a rival is empty",
+                vec![report(2, 3, Some(LogSummary::default()))],
+                true,
+            ),
+            ("its side has the same voters", vec![ally(3)], false),
+            ("its side has more voters", vec![ally(5)], false),
+            ("its side serves", vec![leader], false),
+        ] {
+            let found = verdict_holds(&[1, 2, 3].into(), &own, &[1, 2].into(), &reports);
+            assert_eq!(found, holds, "{case}");
+        }
+    }
+
+    #[test]
+    fn copies_of_running_members_are_no_quorum() {
+        let own = summary(&LOG, 3);
+        let rival = report(4, 4, Some(summary(&[(0, 0), (1, 7), (2, 9)], 2)));
+        let is_refuted_with = |log| is_quorum_refuted(&rival, 1, &own, &[report(2, 3, Some(log))]);
+
+        assert!(is_refuted_with(own.clone()));
+        assert!(!is_refuted_with(summary(&LOG[..2], 1)), "from before the fork");
     }
 
     #[tokio::test(start_paused = true)]

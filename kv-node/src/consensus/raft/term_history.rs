@@ -4,6 +4,9 @@
 //! of a term is stored in the blank entry that begins the term, so it is durable as soon as the term's entries are. `identity.json` keeps
 //! the terms whose entries are purged.
 //!
+//! Headers carry only the latest terms. A member that is further behind refuses the leader until `cluster::log_survey` has brought the
+//! omitted terms, because a snapshot would otherwise overwrite a forked history.
+//!
 //! The ID of the first term is the cluster's lineage ID, which its archive and backups also carry. Repairs, hash comparisons and promises are
 //! rejected between conflicting logs too. Leaders before release 0.1.4 send no summary, so only the checks in the log store and the state
 //! machine cover them.
@@ -31,6 +34,8 @@ use crate::format::{
 
 /// The value of [`TermHistory::followed`] before this node has admitted a leader with an ID.
 const NO_LEADER: u64 = 0;
+/// Maximum number of full summaries of other members that are kept. Beyond it, the oldest is dropped.
+const PEER_SUMMARIES_MAX: usize = 8;
 
 /// The log of another member does not belong to the same history as that of this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -66,16 +71,43 @@ struct State {
     own_id: Option<u64>,
     /// The log from which the next entries or the next snapshot come, if its member has described it.
     source: Option<LogSummary>,
+    /// The full summaries of members that are far ahead, until a leader is admitted.
+    peer_summaries: Vec<LogSummary>,
     is_outvoted: bool,
 }
 
 impl State {
     fn summary(&self) -> LogSummary {
-        LogSummary {
-            lineage: self.configured_lineage.or(self.log.lineage),
-            has_original_lineage: self.has_original_lineage,
-            ..self.log.clone()
+        self.with_lineage(self.log.shortened())
+    }
+
+    fn full_summary(&self) -> LogSummary {
+        self.with_lineage(self.log.clone())
+    }
+
+    fn summary_for(&self, theirs: Option<&LogSummary>) -> LogSummary {
+        let short = self.summary();
+        if theirs.is_some_and(|theirs| short.is_too_short_for(theirs)) {
+            self.full_summary()
+        } else {
+            short
         }
+    }
+
+    fn with_lineage(&self, log: LogSummary) -> LogSummary {
+        LogSummary {
+            lineage: self.configured_lineage.or(log.lineage),
+            has_original_lineage: self.has_original_lineage,
+            ..log
+        }
+    }
+
+    /// Adds the earlier terms that are known here to the summary of another member.
+    fn extended(&self, mut theirs: LogSummary) -> LogSummary {
+        for known in self.peer_summaries.iter().chain(&self.source).chain([&self.log]) {
+            theirs.extend_back(known);
+        }
+        theirs
     }
 
     fn has_voted_for_itself(&self, term: u64) -> bool {
@@ -94,8 +126,7 @@ impl State {
         if self.has_voted_for_itself(term) {
             return self.own_id;
         }
-        let mut terms = self.source.as_ref()?.terms.iter();
-        terms.find(|record| record.term == term)?.id
+        self.source.as_ref()?.record_of(term)?.id
     }
 
     /// Notes that the store has applied the log up to an entry, which it may have got with a snapshot from `source`.
@@ -107,6 +138,7 @@ impl State {
             let mut log = source.unwrap_or_else(|| LogSummary::ending_with(term, index));
             log.truncate_after(Some(index));
             log.lineage = self.log.lineage.or(log.lineage);
+            log.omitted_from = None;
             self.log = log;
         }
         self.log.committed = self.log.committed.max(Some(index));
@@ -115,10 +147,42 @@ impl State {
 }
 
 impl TermHistory {
-    /// The summary of this node's log; `None` until the log is open.
+    /// The short summary of this node's log; `None` until the log is open.
     pub(crate) fn summary(&self) -> Option<LogSummary> {
         let state = self.0.state.lock();
         state.node_id.map(|_| state.summary())
+    }
+
+    /// Like [`TermHistory::summary`], with all remembered terms. It is too large for a header.
+    pub(crate) fn full_summary(&self) -> Option<LogSummary> {
+        let state = self.0.state.lock();
+        state.node_id.map(|_| state.full_summary())
+    }
+
+    /// The short summary, or the full one if a member with this log needs it.
+    pub(crate) fn summary_for(&self, theirs: Option<&LogSummary>) -> Option<LogSummary> {
+        let state = self.0.state.lock();
+        state.node_id.map(|_| state.summary_for(theirs))
+    }
+
+    /// Keeps the summary of another member if it has terms that this node needs, and that a leader would omit.
+    pub(crate) fn note_peer_summary(&self, theirs: &LogSummary) {
+        let mut state = self.0.state.lock();
+        if theirs.omitted_from.is_some() || !theirs.shortened().is_too_short_for(&state.log) {
+            return;
+        }
+
+        let kept = &mut state.peer_summaries;
+        kept.retain(|known| known.terms != theirs.terms);
+        if kept.len() >= PEER_SUMMARIES_MAX {
+            kept.remove(0);
+        }
+        kept.push(theirs.clone());
+    }
+
+    /// The ID of this member; `None` until the log is open.
+    pub(crate) fn node_id(&self) -> Option<u64> {
+        self.0.state.lock().node_id
     }
 
     /// The ID of the cluster's history. `None` until this node has had a leader that runs release 0.1.4 or later.
@@ -135,7 +199,7 @@ impl TermHistory {
         }
         // openraft starts to replicate before it stores its election, and before it appends the first entry of the term.
         let id = Some(state.lead());
-        let mut log = state.summary();
+        let mut log = state.full_summary();
         if log.end().is_none_or(|(last, _)| last < term) {
             let first = log.end().map_or(0, |(_, index)| index + 1);
             log.push(TermRecord {
@@ -144,7 +208,7 @@ impl TermHistory {
             });
         }
         log.last = LogSummary::OPEN_ENDED;
-        Some(log)
+        Some(log.shortened())
     }
 
     /// The ID of the term that this node follows or leads.
@@ -157,7 +221,12 @@ impl TermHistory {
     /// # Errors
     /// If the logs conflict.
     pub(crate) fn check(&self, theirs: &LogSummary) -> Result<(), Forked> {
-        let conflicts = self.0.state.lock().summary().conflicts_with(theirs);
+        let conflicts = self
+            .0
+            .state
+            .lock()
+            .summary_for(Some(theirs))
+            .conflicts_with(theirs);
         if conflicts {
             Err(self.note_conflict())
         } else {
@@ -168,14 +237,16 @@ impl TermHistory {
     /// Decides whether Raft may see a request from a leader. `theirs` is `None` if the leader runs an earlier release.
     ///
     /// # Errors
-    /// If following that leader would mix two histories, or lose a committed entry.
+    /// If following that leader would mix two histories, or lose a committed entry, or if only terms that it has omitted can tell.
     pub(crate) fn admit_leader(&self, vote: &Vote, theirs: Option<&LogSummary>) -> Result<(), Forked> {
         let id = theirs.and_then(|theirs| theirs.terms.last()?.id);
         if id == Some(self.followed()) {
             return Ok(());
         }
         let mut state = self.0.state.lock();
-        let own = state.summary();
+        let own = state.summary_for(theirs);
+        let extended = theirs.map(|theirs| state.extended(theirs.clone()));
+        let theirs = extended.as_ref();
         if state.is_outvoted || theirs.is_some_and(|theirs| own.conflicts_with(theirs)) {
             return Err(self.note_conflict());
         }
@@ -190,13 +261,22 @@ impl TermHistory {
         if is_second_leader || theirs.is_some_and(|theirs| theirs.lacks_committed(&own)) {
             return Err(self.note_conflict());
         }
+        if theirs
+            .zip(own.committed)
+            .is_some_and(|(theirs, index)| theirs.omits(index))
+        {
+            // The refusal makes both members exchange their summaries.
+            return Err(self.note_conflict());
+        }
+
+        state.peer_summaries.clear();
         self.0.followed.store(id.unwrap_or(NO_LEADER), Ordering::Relaxed);
         state.source = theirs.cloned();
         if let Some(theirs) = theirs {
             state.log.lineage = theirs.lineage.or(own.lineage);
             state.log.complete_from(theirs);
         }
-        if state.summary() != own {
+        if state.summary() != own.shortened() {
             self.0.unsaved.notify_one();
         }
         Ok(())
@@ -204,7 +284,8 @@ impl TermHistory {
 
     /// Notes the log of the member whose snapshot replaces the store before Raft starts.
     pub(crate) fn restore_from(&self, donor: Option<LogSummary>) {
-        self.0.state.lock().source = donor;
+        let mut state = self.0.state.lock();
+        state.source = donor.map(|donor| state.extended(donor));
     }
 
     /// Makes this node refuse all leaders, or admit them again.
@@ -365,7 +446,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::format::types::log_summary::tests::summary;
+    use crate::format::types::log_summary::tests::{summary, with_terms};
 
     const LOG: [(u64, u64); 4] = [(0, 0), (1, 7), (1, 7), (1, 7)];
 
@@ -398,6 +479,32 @@ mod tests {
         assert_eq!(history.followed(), NO_LEADER);
         assert_eq!(history.admit_leader(&vote, Some(&leader(3))), Ok(()));
         assert_eq!(history.followed(), 8);
+    }
+
+    #[test]
+    fn a_leader_that_is_far_ahead_is_admitted_only_if_its_omitted_terms_agree() {
+        let leader = with_terms(200);
+        let header = leader.shortened();
+        let vote = Vote::new_committed(199, 3);
+        let (intact, forked) = (follower(), follower());
+        intact.0.state.lock().log = with_terms(3);
+
+        for (history, expected) in [(&intact, Ok(())), (&forked, Err(Forked))] {
+            assert_eq!(history.admit_leader(&vote, Some(&header)), Err(Forked));
+            history.note_peer_summary(&leader);
+            assert_eq!(history.admit_leader(&vote, Some(&header)), expected);
+        }
+
+        intact.note_snapshot(None, Position::new(199, 199)).unwrap();
+        assert_eq!(intact.full_summary(), Some(leader));
+        assert_eq!(intact.summary(), Some(header));
+    }
+
+    #[test]
+    fn a_leader_that_has_forgotten_the_terms_of_a_member_is_admitted() {
+        let header = with_terms(5000).shortened();
+        let vote = Vote::new_committed(4999, 3);
+        assert_eq!(follower().admit_leader(&vote, Some(&header)), Ok(()));
     }
 
     #[test]

@@ -11,8 +11,10 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The number of terms that a member remembers. Its summary must fit into a header of HTTP/2.
+/// The number of terms in a short summary, which must fit into a header of HTTP/2. Release 0.1.4 remembers no others.
 pub(crate) const TERMS_MAX: usize = 64;
+/// The number of terms that a member remembers. Each takes about 100 bytes in `identity.json`.
+const REMEMBERED_TERMS_MAX: usize = 4096;
 /// The index at which the first leader of a cluster begins, after the entry with the initial members.
 const FIRST_LEADER_INDEX: u64 = 1;
 
@@ -73,7 +75,7 @@ fn differ(one: Option<u64>, other: Option<u64>) -> bool {
 
 /// The terms of a log, including those whose entries are purged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(from = "SummaryFields", into = "SummaryFields")]
 pub(crate) struct LogSummary {
     /// The ID of the cluster's history, see [`kv_core::internals::Lineage`].
     pub lineage: Option<u64>,
@@ -84,8 +86,53 @@ pub(crate) struct LogSummary {
     /// The index of the last entry that is known to be committed.
     pub committed: Option<u64>,
     /// Whether the cluster is known to have had no other lineage ID, because it has never been a standby. Release 0.1.4 does not say.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_original_lineage: bool,
+    /// The first index of the oldest term that the member remembers, if this summary omits that term.
+    pub omitted_from: Option<u64>,
+}
+
+/// The encoding of a [`LogSummary`]. Release 0.1.4 puts all of `terms` into headers, so the earlier ones have a field that it ignores.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct SummaryFields {
+    lineage: Option<u64>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    earlier_terms: Vec<TermRecord>,
+    terms: Vec<TermRecord>,
+    last: u64,
+    committed: Option<u64>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    has_original_lineage: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    omitted_from: Option<u64>,
+}
+
+impl From<SummaryFields> for LogSummary {
+    fn from(fields: SummaryFields) -> LogSummary {
+        LogSummary {
+            lineage: fields.lineage,
+            terms: [fields.earlier_terms, fields.terms].concat(),
+            last: fields.last,
+            committed: fields.committed,
+            has_original_lineage: fields.has_original_lineage,
+            omitted_from: fields.omitted_from,
+        }
+    }
+}
+
+impl From<LogSummary> for SummaryFields {
+    fn from(log: LogSummary) -> SummaryFields {
+        let (earlier, recent) = log.earlier_and_recent_terms();
+        SummaryFields {
+            lineage: log.lineage,
+            earlier_terms: earlier.to_vec(),
+            terms: recent.to_vec(),
+            last: log.last,
+            committed: log.committed,
+            has_original_lineage: log.has_original_lineage,
+            omitted_from: log.omitted_from,
+        }
+    }
 }
 
 impl LogSummary {
@@ -108,7 +155,7 @@ impl LogSummary {
 
     /// The term of an entry, unless that is beyond the log or before the oldest remembered term.
     pub(crate) fn record_at(&self, index: u64) -> Option<&TermRecord> {
-        let record = self.terms.iter().rfind(|record| record.first <= index);
+        let record = self.terms[..self.terms_up_to(index)].last();
         record.filter(|_| index <= self.last)
     }
 
@@ -138,15 +185,70 @@ impl LogSummary {
     }
 
     fn record_after(&self, index: u64) -> Option<&TermRecord> {
-        self.terms.iter().find(|record| record.first > index)
+        self.terms.get(self.terms_up_to(index))
+    }
+
+    /// The number of terms that begin at or before an index.
+    fn terms_up_to(&self, index: u64) -> usize {
+        self.terms.partition_point(|record| record.first <= index)
+    }
+
+    pub(crate) fn record_of(&self, term: u64) -> Option<&TermRecord> {
+        let found = self.terms.binary_search_by_key(&term, |record| record.term);
+        found.ok().map(|at| &self.terms[at])
+    }
+
+    fn earlier_and_recent_terms(&self) -> (&[TermRecord], &[TermRecord]) {
+        self.terms.split_at(self.terms.len().saturating_sub(TERMS_MAX))
+    }
+
+    /// The short form of this summary, with the latest [`TERMS_MAX`] terms.
+    pub(crate) fn shortened(&self) -> LogSummary {
+        let (earlier, recent) = self.earlier_and_recent_terms();
+        LogSummary {
+            terms: recent.to_vec(),
+            omitted_from: self.omitted_from.or(earlier.first().map(|record| record.first)),
+            ..*self
+        }
+    }
+
+    /// Whether the member remembers the term of an entry, but has left it out of this summary.
+    pub(crate) fn omits(&self, index: u64) -> bool {
+        self.omitted_from.is_some_and(|from| from <= index) && self.terms_up_to(index) == 0
+    }
+
+    /// Whether another member needs the omitted terms, either to compare its last committed entry or because it has none.
+    pub(crate) fn is_too_short_for(&self, other: &LogSummary) -> bool {
+        self.omitted_from.is_some() && other.committed.is_none_or(|index| self.omits(index))
+    }
+
+    /// Adds the earlier terms of another log if the two share a term ID, which proves that they agree before that term.
+    pub(crate) fn extend_back(&mut self, other: &LogSummary) {
+        let is_shared =
+            |own: &TermRecord| own.id.is_some() && other.record_of(own.term).and_then(|it| it.id) == own.id;
+        if !self.terms.iter().any(is_shared) {
+            return;
+        }
+        let oldest = &mut self.terms[0];
+        let Some(at) = other.terms.iter().position(|theirs| theirs.matches(oldest)) else {
+            return;
+        };
+
+        oldest.first = oldest.first.min(other.terms[at].first);
+        self.terms.splice(..0, other.terms[..at].iter().copied());
+        self.forget_excess_terms();
     }
 
     /// Adds a term, and forgets the oldest one if there are too many.
     pub(crate) fn push(&mut self, record: TermRecord) {
-        if self.terms.len() >= TERMS_MAX {
-            self.terms.remove(0);
-        }
         self.terms.push(record);
+        self.forget_excess_terms();
+    }
+
+    fn forget_excess_terms(&mut self) {
+        let excess = self.terms.len().saturating_sub(REMEMBERED_TERMS_MAX);
+        planted!("unknown-terms-differ" => let excess = self.terms.len().saturating_sub(TERMS_MAX));
+        self.terms.drain(..excess);
     }
 
     /// Removes the entries after an index, or all.
@@ -159,7 +261,7 @@ impl LogSummary {
     /// Takes the IDs and revisions that are unknown here from a log that agrees with this one.
     pub(crate) fn complete_from(&mut self, other: &LogSummary) {
         for own in &mut self.terms {
-            let Some(theirs) = other.terms.iter().find(|theirs| theirs.matches(own)) else {
+            let Some(theirs) = other.record_of(own.term).filter(|theirs| theirs.matches(own)) else {
                 continue;
             };
             own.id = own.id.or(theirs.id);
@@ -188,8 +290,8 @@ impl LogSummary {
     pub(crate) fn conflicts_with(&self, other: &LogSummary) -> bool {
         planted!("terms-trusted" => return false);
         let is_reused = |own: &TermRecord| {
-            let mut theirs = other.terms.iter();
-            theirs.any(|theirs| theirs.term == own.term && differ(theirs.id, own.id))
+            let theirs = other.record_of(own.term);
+            theirs.is_some_and(|theirs| differ(theirs.id, own.id))
         };
         let common = self.committed.min(other.committed);
         self.terms.iter().any(is_reused)
@@ -296,7 +398,7 @@ pub(crate) mod tests {
             let current = LogSummary {
                 lineage: Some(1),
                 has_original_lineage,
-                ..summary(&entries, 99)
+                ..summary(&entries, 99).shortened()
             };
             let returning = LogSummary {
                 lineage,
@@ -326,6 +428,39 @@ pub(crate) mod tests {
             let forked = summary(&[&entries[..common], &[(80, 9)]].concat(), common as u64);
             assert!(with_gap.conflicts_with(&forked), "{common}");
         }
+    }
+
+    /// A log in which each entry is committed, and begins a term.
+    pub(crate) fn with_terms(count: u64) -> LogSummary {
+        let entries: Vec<_> = (0..count).map(|term| (term, term)).collect();
+        summary(&entries, count - 1)
+    }
+
+    #[test]
+    fn earlier_terms_are_bounded_and_hidden_from_release_0_1_4() {
+        let log = with_terms(5000);
+        assert_eq!(log.terms.len(), REMEMBERED_TERMS_MAX);
+
+        let json = serde_json::to_value(&log).unwrap();
+        assert_eq!(json["terms"], serde_json::json!(log.shortened().terms));
+        assert_eq!(serde_json::from_value::<LogSummary>(json).unwrap(), log);
+
+        let omitted = [903, 904, 4935, 4936].map(|index| log.shortened().omits(index));
+        assert_eq!(omitted, [false, true, true, false]);
+    }
+
+    #[test]
+    fn earlier_terms_are_taken_only_from_a_log_with_a_common_term_id() {
+        let full = with_terms(100);
+        let without_ids: Vec<_> = (0..100).map(|term| (term, 0)).collect();
+        let mut log = full.shortened();
+        for unproven in [with_terms(36), summary(&without_ids, 99)] {
+            log.extend_back(&unproven);
+            assert_eq!(log, full.shortened());
+        }
+
+        log.extend_back(&with_terms(37));
+        assert_eq!(log.terms, full.terms);
     }
 
     #[test]

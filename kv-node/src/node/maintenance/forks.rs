@@ -1,7 +1,7 @@
 //! Compares this node's log with those of the others while it starts, and whenever a call has shown a fork. A node that is outvoted
 //! stops serving.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use kv_process::words::with_causes;
 use parking_lot::Mutex;
@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     cluster::{control::Local, log_survey::LogSurvey},
     consensus::raft::{forks::LogReport, term_history::TermHistory},
+    data_dir::identity::Identity,
     format::types::LogSummary,
     node::Node,
     runtime::blocking::{block_in_place, spawn_blocking},
@@ -21,9 +22,9 @@ pub(crate) async fn run(node: Node, survey: LogSurvey, heartbeat: Duration) {
     let history = peers.history();
     let election = node.inner.leadership.election();
     let mut asked_at = Instant::now();
-    let mut is_marked = block_in_place(|| survey.local.lock().identity().may_be_last_copy);
+    let mut stored = block_in_place(|| Marks::of(survey.local.lock().identity()));
     loop {
-        update_mark(&survey, &mut is_marked);
+        update_marks(&survey, &mut stored);
         if !peers.is_starting() && peers.conflicting().is_empty() {
             history.conflict_noted().await;
         }
@@ -39,7 +40,7 @@ pub(crate) async fn run(node: Node, survey: LogSurvey, heartbeat: Duration) {
         asked_at = Instant::now();
         survey.round().await;
         peers.judge(&node.log_report().voters, is_led(&node));
-        update_mark(&survey, &mut is_marked);
+        update_marks(&survey, &mut stored);
         if history.is_outvoted() && !peers.is_starting() {
             // A restart ends all watches and streams, and the node then admits no client until it has caught up with a leader.
             let why = "the history of this member has forked from that of the cluster";
@@ -49,22 +50,40 @@ pub(crate) async fn run(node: Node, survey: LogSurvey, heartbeat: Duration) {
     }
 }
 
-/// Marks the directory of an outvoted node as a possible last copy, until the node has caught up with a leader again. The other side may
-/// be unreachable when the directory is about to be discarded.
-fn update_mark(survey: &LogSurvey, is_marked: &mut bool) {
+/// What the identity records about a fork.
+#[derive(PartialEq)]
+struct Marks {
+    may_be_last_copy: bool,
+    outvoted_by: BTreeSet<u64>,
+}
+
+impl Marks {
+    fn of(identity: &Identity) -> Marks {
+        Marks {
+            may_be_last_copy: identity.may_be_last_copy,
+            outvoted_by: identity.outvoted_by.clone(),
+        }
+    }
+}
+
+/// Stores the verdict, and marks the directory of an outvoted node as a possible last copy until the node has caught up with a leader
+/// again. The other side may be unreachable at the next start, or when the directory is about to be discarded.
+fn update_marks(survey: &LogSurvey, stored: &mut Marks) {
     let peers = &survey.peers;
-    let needs_mark = peers.history().is_outvoted() || (*is_marked && peers.is_starting());
-    if needs_mark == *is_marked {
+    let needed = Marks {
+        may_be_last_copy: peers.history().is_outvoted() || (stored.may_be_last_copy && peers.is_starting()),
+        outvoted_by: peers.outvoted_by(),
+    };
+    if needed == *stored {
         return;
     }
 
-    match block_in_place(|| {
-        survey
-            .local
-            .lock()
-            .update(|identity| identity.may_be_last_copy = needs_mark)
-    }) {
-        Ok(()) => *is_marked = needs_mark,
+    let mark = |identity: &mut Identity| {
+        identity.may_be_last_copy = needed.may_be_last_copy;
+        identity.outvoted_by.clone_from(&needed.outvoted_by);
+    };
+    match block_in_place(|| survey.local.lock().update(mark)) {
+        Ok(()) => *stored = needed,
         Err(error) => tracing::warn!(%error, "cannot record whether the history has forked"),
     }
 }
@@ -79,7 +98,7 @@ fn is_led(node: &Node) -> bool {
 pub(crate) async fn save_terms(history: TermHistory, local: Arc<Mutex<Local>>) {
     loop {
         // The end of the log changes with each write, and is read from the log at a start.
-        let terms = history.summary().map(|log| LogSummary {
+        let terms = history.full_summary().map(|log| LogSummary {
             last: 0,
             committed: None,
             ..log
@@ -102,14 +121,23 @@ impl Node {
 
     /// What this node tells others about its log.
     pub(crate) fn log_report(&self) -> LogReport {
-        let history = self.inner.peer_logs.history();
+        let peers = &self.inner.peer_logs;
+        let history = peers.history();
+        // The status needs the earlier terms only to locate a fork.
+        let log = if peers.conflicting().is_empty() {
+            history.summary()
+        } else {
+            history.full_summary()
+        };
+
         let members = self.members().into_iter().map(|member| member.id);
         LogReport {
             member_id: self.identity().member_id,
-            log: history.summary(),
+            log,
             voters: members.filter(|id| self.is_voter(*id)).collect(),
             has_quorum: self.inner.leadership.has_quorum(),
             is_outvoted: history.is_outvoted(),
+            has_yielded: !peers.outvoted_by().is_empty(),
         }
     }
 }

@@ -44,9 +44,10 @@ impl<'a> Side<'a> {
     }
 
     /// Whether this side and `allies` form a quorum, both of the cluster's voters and of the voters that its newest member knows. An older
-    /// disk image may list members that were removed since.
+    /// disk image may list members that were removed since. Members that have yielded do not vote.
     fn has_quorum(&self, case: &Case<'_>, allies: &[&'a str]) -> bool {
-        let ids = || self.ids().chain(allies.iter().copied());
+        let voting = || self.members.iter().filter(|it| !has_yielded(**it));
+        let ids = || voting().map(|it| it.id).chain(allies.iter().copied());
         let voters = self.newest.evidence.log.iter().flat_map(|report| &report.voters);
         let is_here = |id: &&u64| ids().any(|own| own == format!("{id:x}"));
         case.is_majority(ids()) && voters.clone().filter(is_here).count() > voters.count() / 2
@@ -71,6 +72,15 @@ impl<'a> Side<'a> {
 
 fn log_of(reporter: Reporter<'_>) -> Option<&LogSummary> {
     reporter.evidence.log.as_ref()?.log.as_ref()
+}
+
+/// Whether a member stays outvoted when the other side stops.
+fn has_yielded(reporter: Reporter<'_>) -> bool {
+    reporter
+        .evidence
+        .log
+        .as_ref()
+        .is_some_and(|report| report.has_yielded)
 }
 
 fn conflict(one: Reporter<'_>, other: Reporter<'_>) -> bool {
@@ -147,12 +157,12 @@ fn forked(case: &Case<'_>) -> Option<Finding> {
 /// disk.
 fn outvoted(case: &Case<'_>) -> Option<Finding> {
     let own = case.reporters().find(|it| it.id == case.cluster.reported_by)?;
-    // Wait for all members, because one that has not responded yet may reveal the whole fork.
+    // Wait for all members, because one that has not responded yet may reveal the whole fork. A stored verdict needs no response.
     let have_all_responded = case.reporters().count() == case.cluster.members.len();
     own.evidence
         .log
         .as_ref()
-        .filter(|report| report.is_outvoted && have_all_responded)?;
+        .filter(|report| report.has_yielded || (report.is_outvoted && have_all_responded))?;
     let text = format!(
         "The history of {} has forked from that of the cluster, which continues without it. It may have the only copy of some writes.",
         own.name
@@ -160,7 +170,19 @@ fn outvoted(case: &Case<'_>) -> Option<Finding> {
     let fix = format!(
         "Ask the other nodes with --endpoints: their status shows both sides. Do not delete any data directory. {PROCEDURE}"
     );
-    Some(Finding::error(Code::HistoryForked, text, fix).suspects([own.id]))
+    let side = Side::of(case.reporters().filter(|it| has_yielded(*it)));
+    let choice = side.map(|side| {
+        format!(
+            "To keep the data of {}: {}.",
+            case.names(side.ids()),
+            recovery(case, &side)
+        )
+    });
+    Some(
+        Finding::error(Code::HistoryForked, text, fix)
+            .evidence(choice)
+            .suspects([own.id]),
+    )
 }
 
 /// Reports members that are down, and whose fork the leader has recorded earlier.
@@ -219,15 +241,20 @@ fn recovery(case: &Case<'_>, side: &Side<'_>) -> String {
     let ids = voters.map(|id| format!("{id:x}"));
     let lost: Vec<String> = ids.filter(|id| id != side.newest.id).collect();
     let name = case.name(side.newest.id);
-    if lost.is_empty() {
-        // The only voter of its side needs no recovery, and `recover` would refuse it.
+    if lost.is_empty() && !has_yielded(side.newest) {
+        // This voter can serve alone, so `recover` would refuse it.
         return format!(
             "stop all other members, move their data directories aside, wait until {name} serves again, and add them to it as new members"
         );
     }
+
+    let flag = if lost.is_empty() {
+        String::new()
+    } else {
+        format!(" --lost {}", lost.join(","))
+    };
     format!(
-        "stop all members, run `quorate recover DATA_DIR --lost {} --into NEW_DIR` on {name}, and follow its output",
-        lost.join(",")
+        "stop all members, run `quorate recover DATA_DIR{flag} --into NEW_DIR` on {name}, and follow its output"
     )
 }
 

@@ -411,7 +411,7 @@ fn forked(term_ids: &[u64]) -> Scene {
             log: Some(log_summary(&[(0, 0), (1, 7), (2, *term_id)], 2)),
             voters: (0..term_ids.len() as u64).collect(),
             has_quorum: id == 0,
-            is_outvoted: false,
+            ..LogReport::default()
         });
     }
     scene

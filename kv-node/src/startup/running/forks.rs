@@ -47,8 +47,12 @@ impl Running {
         let survey = self.survey(client, network).await;
         let (promises, ()) = tokio::join!(self.check_promises(client, wal, store), survey.round());
         promises?;
+
+        let outvoted_by = self.local.lock().identity().outvoted_by.clone();
+        let has_yielded = !outvoted_by.is_empty();
+        survey.peers.restore_verdict(outvoted_by);
         // The log is read only if there is something to judge.
-        if !survey.peers.conflicting().is_empty() {
+        if has_yielded || !survey.peers.conflicting().is_empty() {
             let voters = block_in_place(|| latest_voters(wal, &point)).map_err(StorageError::LogDisk)?;
             survey.peers.judge(&voters, false);
         }

@@ -1,7 +1,7 @@
 //! A client that writes to any member, and one that reads from all members at once and compares their answers.
 //!
 //! One disagreement is excused: that between members with different memberships, each of which has a quorum of its own. `operator` checks
-//! that it ends if they belong to one cluster.
+//! that it ends if they belong to one cluster, and `forks` that it does not return.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -51,7 +51,7 @@ pub(super) struct Membership {
 }
 
 impl Membership {
-    fn of(node: &Node) -> Membership {
+    pub(super) fn of(node: &Node) -> Membership {
         let voters = node.members().into_iter().filter(|member| !member.is_learner);
         Membership {
             cluster_id: node.identity().cluster_id,

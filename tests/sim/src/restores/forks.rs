@@ -13,7 +13,9 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     Checked, DEADLINE, World,
+    clients::Membership,
     contents::{common_len, diverge},
+    machines::links_between,
 };
 use crate::net::Host;
 
@@ -77,6 +79,42 @@ impl World {
                 .map(|host| self.check_report(host, &revisions));
             join_all(checks).await.into_iter().collect::<Checked>()?;
         }
+    }
+
+    /// Cuts outvoted nodes that could elect a leader off from the `serving` ones. They must not serve, not even after a crash.
+    pub(super) async fn check_verdict_holds(&self, serving: &[Host]) -> Checked {
+        let outvoted = self.outvoted_with_quorum();
+        if outvoted.is_empty() {
+            return Ok(());
+        }
+        self.count("outvoted sides with quorums of their own");
+
+        let links: Vec<_> = outvoted
+            .iter()
+            .flat_map(|host| links_between(*host, serving))
+            .collect();
+        self.net.cut(&links);
+        if self.percent(50) {
+            self.inject(|| outvoted.iter().for_each(|host| self.crash(*host)))?;
+            outvoted.iter().for_each(|host| self.start(*host));
+        }
+        self.check_none_serves(&outvoted, "an outvoted side serves again")
+            .await?;
+        self.net.heal(&links);
+        Ok(())
+    }
+
+    /// The outvoted nodes that have a quorum of their voters among the outvoted nodes.
+    fn outvoted_with_quorum(&self) -> Vec<Host> {
+        let mut nodes = self.nodes();
+        nodes.retain(|(_, node)| is_outvoted(node));
+        let ids: BTreeSet<u64> = nodes.iter().map(|(_, node)| node.identity().member_id).collect();
+
+        nodes.retain(|(_, node)| {
+            let voters = Membership::of(node).voters;
+            voters.intersection(&ids).count() * 2 > voters.len()
+        });
+        nodes.into_iter().map(|(host, _)| host).collect()
     }
 
     /// Notes which nodes have forked from one of their members. Returns the last common revision of each pair that has forked.

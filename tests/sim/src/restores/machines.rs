@@ -363,3 +363,11 @@ impl World {
         Some((host, machines[0].copy_disks()))
     }
 }
+
+/// The links between one host and some others, in both directions.
+pub(super) fn links_between(host: Host, others: &[Host]) -> Vec<(Host, Host)> {
+    others
+        .iter()
+        .flat_map(|other| [(host, *other), (*other, host)])
+        .collect()
+}

@@ -11,6 +11,7 @@
 //! | no node destroys the last copy of an acknowledged write | `ledger` |
 //! | nothing is lost if a member with all acknowledged writes is reachable when the others start | `incident`, `ledger` |
 //! | the status reports a fork, and its commands lead to a healthy cluster | `forks`, `operator` |
+//! | an outvoted side does not serve when it loses contact with the other side | `forks` |
 //! | an intact majority serves, and is never called forked | `majority` |
 //! | members that a recovery gave up stop for good, and keep their data | `situations::recovery` |
 

@@ -163,6 +163,7 @@ impl World {
     pub(super) async fn repair(&self, main: &Side) -> Checked {
         let asked = main.hosts[0];
         let advised = self.advised_removals(main).await?;
+        self.check_verdict_holds(&main.hosts).await?;
         let others: Vec<Host> = self.hosts().filter(|host| !main.hosts.contains(host)).collect();
         self.trace
             .say(format_args!("the operator replaces the nodes {others:?}"));

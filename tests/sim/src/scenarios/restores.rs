@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use http::Request;
+use kv_node::Change;
 use tokio::time::sleep;
 
-use super::{Cluster, cluster::text, leader_of, simulate, stop_all, until, until_equal, until_leader};
+use super::{Cluster, Up, cluster::text, leader_of, simulate, stop_all, until, until_equal, until_leader};
 
 /// Longer than a starting node waits for entries that are not known to be committed.
 const BEYOND_GRACE: Duration = Duration::from_secs(6);
@@ -89,23 +90,37 @@ fn a_single_founder_that_starts_empty_gives_way_to_the_members_that_have_joined(
         assert_eq!(nodes[0].get("a").await.unwrap(), "1");
         for (host, parts) in [
             (0, ["this member serves no client", "Resolve the fork"]),
-            (1, ["2 of 3 voters agree", "wait until n0 serves again"]),
+            (
+                1,
+                ["2 of 3 voters agree", "recover DATA_DIR --into NEW_DIR` on n0"],
+            ),
         ] {
             let has_all = |status: &str| parts.iter().all(|part| status.contains(part));
             cluster.until_says(host, "/v1/cluster", has_all).await;
         }
 
-        // The status advises these steps to keep the founder's data.
+        // The founder cannot tell whether the others were given up, or serve behind a partition.
         stop_all(nodes).await;
-        cluster.until_ready(0).await;
-        nodes = vec![founder];
-        for host in 1..3 {
-            cluster.machine(host).wipe();
-            nodes[0].add(host, false).await.unwrap();
-            nodes.push(cluster.start(host).await);
-            cluster.until_ready(host).await;
-        }
-        assert_eq!(nodes[2].get("a").await.unwrap(), "2");
+        sleep(BEYOND_GRACE).await;
+        assert!(!founder.leads());
+        founder.kill().await;
+
+        let founder = cluster.start(0).await;
+        sleep(BEYOND_GRACE).await;
+        assert!(!founder.leads());
+        let has_steps = |status: &str| status.contains("recover DATA_DIR --into NEW_DIR` on n0");
+        cluster.until_says(0, "/v1/cluster", has_steps).await;
+
+        // Its removal makes the others outsiders to it.
+        nodes = cluster.start_all(1..3).await;
+        assert_eq!(nodes[0].get("a").await.unwrap(), "1");
+        nodes[0]
+            .change(Change::Remove { id: founder.id() })
+            .await
+            .unwrap();
+        sleep(BEYOND_GRACE).await;
+        assert!(!founder.leads());
+        nodes.push(founder);
         stop_all(nodes).await;
     });
 }
@@ -216,6 +231,66 @@ fn a_cluster_has_a_lineage_although_a_founder_never_starts() {
             .collect();
         assert!(lineages[0].is_some(), "{evidence}");
         assert_eq!(lineages, [lineages[0]; 2], "{evidence}");
+        stop_all(nodes).await;
+    });
+}
+
+/// Lets two nodes begin more terms than a short log summary holds.
+async fn pass_many_terms(nodes: &[Up]) {
+    for _ in 0..70 {
+        let leader = until_leader(nodes).await;
+        nodes[leader].put("term", "next").await;
+        nodes[leader].transfer_leadership(&nodes[1 - leader]).await;
+    }
+}
+
+/// The member starts behind a partition, so the leader's snapshot could arrive before it has compared any log.
+#[test]
+fn a_fork_is_found_after_many_terms_and_a_restart() {
+    simulate(async |world| {
+        let cluster = Cluster::new(world, 3, 3);
+        stop_all(cluster.found().await).await;
+        let copies = [0, 1].map(|host| cluster.machine(host).copy_disks());
+        let mut nodes = cluster.start_all(0..3).await;
+        nodes[2].put("lost", "1").await;
+        until_equal(&nodes).await;
+        stop_all(nodes).await;
+
+        for (host, copy) in copies.into_iter().enumerate() {
+            cluster.machine(host).restore_disks(copy);
+        }
+        nodes = cluster.start_all(0..2).await;
+        pass_many_terms(&nodes).await;
+        stop_all(nodes).await;
+
+        cluster.cut(|from, to| from == 2 || to == 2);
+        nodes = cluster.start_all(0..3).await;
+        sleep(BEYOND_GRACE).await;
+        cluster.heal();
+        for host in [0, 2] {
+            let finding = "The history of n2 has forked from the history of n0 and n1 after revision 1.";
+            cluster
+                .until_says(host, "/v1/cluster", |status| status.contains(finding))
+                .await;
+        }
+        assert_eq!(nodes[2].node.store().revision(), 2);
+        assert_eq!(nodes[0].get("lost").await, None);
+        stop_all(nodes).await;
+    });
+}
+
+#[test]
+fn an_intact_member_catches_up_after_many_terms_behind_a_partition() {
+    simulate(async |world| {
+        let cluster = Cluster::new(world, 3, 3);
+        let nodes = cluster.found().await;
+        nodes[2].transfer_leadership(&nodes[0]).await;
+        cluster.cut(|from, to| from == 2 || to == 2);
+        pass_many_terms(&nodes[..2]).await;
+
+        cluster.heal();
+        until_equal(&nodes).await;
+        assert_eq!(nodes[2].get("term").await.unwrap(), "next");
         stop_all(nodes).await;
     });
 }

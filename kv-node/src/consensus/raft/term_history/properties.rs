@@ -92,7 +92,7 @@ proptest! {
             let term = entries[entries.len() - 1].0 + increase;
             entries.push((term, term));
         }
-        let leader = summary(&entries, entries.len() as u64 - 1);
+        let leader = summary(&entries, entries.len() as u64 - 1).shortened();
         let other_end = other_end.index(entries.len());
         let other = summary(&entries[..=other_end], other_end as u64);
 
@@ -102,7 +102,7 @@ proptest! {
 
         for (event, choice) in events {
             follower.handle(event, choice);
-            let mut own = follower.history.0.state.lock().summary();
+            let mut own = follower.history.0.state.lock().full_summary();
             let (term, _) = entries[follower.last];
             prop_assert_eq!(own.end(), Some((term, follower.last as u64)));
             prop_assert!(!own.conflicts_with(&leader) && !leader.lacks_committed(&own));

@@ -1,5 +1,5 @@
-//! A member misses more terms than a log summary holds, catches up, and is killed before its store is synced. Its store then ends in a
-//! term that no summary has any more. No disk is replaced, so any report of a fork is false.
+//! A member misses more terms than a short log summary holds, catches up, and is killed before its store is synced. Its store then ends in a
+//! term that no header has any more. No disk is replaced, so any report of a fork is false.
 
 use tokio::time::{Instant, sleep};
 
@@ -10,8 +10,8 @@ use crate::{
     restores::{Checked, DEADLINE, World, setup::NO_SNAPSHOTS},
 };
 
-/// The number of terms in a log summary.
-const REMEMBERED_TERMS: usize = 64;
+/// The number of terms in a short log summary.
+const SUMMARY_TERMS: usize = 64;
 
 impl World {
     pub(in crate::restores) async fn play_missed_terms(&self) -> Checked {
@@ -22,7 +22,7 @@ impl World {
 
         self.take_down(absent).await?;
         self.check_majority_serves().await?;
-        let terms = REMEMBERED_TERMS + 2 + self.below(8);
+        let terms = SUMMARY_TERMS + 2 + self.below(8);
         for host in others.iter().cycle().take(terms) {
             self.make_leader(*host).await?;
         }

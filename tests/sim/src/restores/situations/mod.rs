@@ -95,7 +95,7 @@ impl World {
     }
 
     /// Fails with `violation` if one of these nodes answers a read during the [`OBSERVATION`].
-    async fn check_none_serves(&self, hosts: &[Host], violation: &str) -> Checked {
+    pub(super) async fn check_none_serves(&self, hosts: &[Host], violation: &str) -> Checked {
         let began = Instant::now();
         while began.elapsed() < OBSERVATION {
             let answers = join_all(hosts.iter().map(|host| self.probe(*host))).await;

@@ -11,7 +11,11 @@ use kv_proto::etcdserverpb::{SnapshotRequest, maintenance_client::MaintenanceCli
 use crate::{
     host::Disks,
     net::{CLIENTS, Host},
-    restores::{Checked, World, contents::Write, machines::Role},
+    restores::{
+        Checked, World,
+        contents::Write,
+        machines::{Role, links_between},
+    },
     settings::Outside,
 };
 
@@ -161,12 +165,4 @@ impl World {
         self.add(survivor, host).await?;
         self.check_majority().await
     }
-}
-
-/// The links between one host and some others, in both directions.
-fn links_between(host: Host, others: &[Host]) -> Vec<(Host, Host)> {
-    others
-        .iter()
-        .flat_map(|other| [(host, *other), (*other, host)])
-        .collect()
 }
