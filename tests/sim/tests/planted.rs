@@ -137,7 +137,7 @@ found! {
     stranger_stops_majority 77 "an intact majority does not serve";
     fork_unreported 29 "does not report the fork";
     replaced_members_serve 0 "a replaced member is not fenced";
-    stale_flags_surveyed 0 "an intact majority";
+    stale_flags_surveyed 4 "an intact majority";
     empty_founder_serves 0 "a founder serves without its data";
     unknown_terms_differ 0 "an intact majority";
     copy_displaces_member 0 "a copy displaces its member";
