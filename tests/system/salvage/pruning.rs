@@ -70,4 +70,9 @@ async fn only_another_intact_backup_supersedes_one() {
 
     rig.run("snapshot prune --keep 1 backups/1.db ./backups/1.db");
     assert_eq!(rig.prune(), ["1.db", "2.db", "latest.db"]);
+
+    rig.write_and_save("3");
+    rig.run("snapshot prune --keep 2 backups/1.db backups/2.db backups/3.db");
+    assert!(rig.path("backups/1.db").exists(), "a damaged file does not count");
+    assert_eq!(rig.prune(), ["2.db", "3.db", "latest.db"]);
 }

@@ -18,7 +18,7 @@ use crate::{
 
 pub(super) const HELP: &str = "\
 A backup is deleted only if a later one is intact and continues its history. Otherwise it gets the marker FILE.keep. \
-Files with a marker are neither counted nor deleted. Nor are compressed or encrypted files.";
+Files with a marker are neither counted nor deleted. Nor are damaged, compressed or encrypted files.";
 
 /// The ending of a marker's name.
 const MARKER: &str = "keep";
@@ -29,7 +29,7 @@ pub(crate) struct Prune {
     /// The backups of one cluster, oldest first
     #[arg(required = true)]
     files: Vec<PathBuf>,
-    /// Number of latest backups to keep
+    /// Number of latest intact backups to keep
     #[arg(long, value_name = "N")]
     keep: NonZeroUsize,
 }
@@ -43,21 +43,19 @@ struct Verified<'a> {
 
 pub(super) fn run(args: &Prune) -> Outcome {
     let files = in_rotation(&args.files)?;
-    let expired = &files[..files.len().saturating_sub(args.keep.get())];
-
-    // Reads only the expired backups, and the first intact one after them.
     let mut intact = files.iter().filter_map(|path| or_skip(path, verify(path)));
-    let mut next = intact.next();
-    while let Some(older) = next.filter(|backup| expired.contains(&backup.path)) {
-        next = intact.next();
-        if let Some(newer) = &next {
-            delete_or_mark(&older, newer)?;
-        }
+    let Some(oldest_kept) = intact.nth_back(args.keep.get() - 1) else {
+        return Ok(Exit::Ok);
+    };
+
+    let mut expired = intact.peekable();
+    while let Some(older) = expired.next() {
+        delete_or_mark(&older, expired.peek().unwrap_or(&oldest_kept))?;
     }
     Ok(Exit::Ok)
 }
 
-/// The files that are backups without a marker. Each appears once, or it would supersede itself.
+/// The regular files without a marker. Each appears once, or it would supersede itself.
 fn in_rotation(files: &[PathBuf]) -> Result<Vec<&Path>, Failure> {
     let mut seen = std::collections::BTreeSet::new();
     let mut backups = Vec::new();
@@ -65,22 +63,15 @@ fn in_rotation(files: &[PathBuf]) -> Result<Vec<&Path>, Failure> {
         let failed = |error| unreadable(path, BackupError::Io(error));
         let is_file = path.symlink_metadata().map_err(failed)?.is_file();
         let is_marked = beside(path, MARKER).try_exists().map_err(failed)?;
-        if !is_file || is_marked || !seen.insert(path.canonicalize().map_err(failed)?) {
-            continue;
-        }
-        if or_skip(path, open(path)).is_some() {
+        if is_file && !is_marked && seen.insert(path.canonicalize().map_err(failed)?) {
             backups.push(path.as_path());
         }
     }
     Ok(backups)
 }
 
-fn open(path: &Path) -> Result<Database<File>, BackupError> {
-    Database::open(File::open(path)?)
-}
-
 fn verify(path: &Path) -> Result<Verified<'_>, BackupError> {
-    let database = open(path)?;
+    let database = Database::open(File::open(path)?)?;
     let summary = database.check()?;
     if !summary.has_hash {
         return Err(BackupError::Damaged("it has no hash"));
