@@ -157,7 +157,10 @@ pub(crate) fn parse() -> Invocation {
                 Err(better) => better.exit(),
             }
         }
-        Err(error) => usage::exit(&command(), &error),
+        Err(error) => {
+            Cli::mark_rejected_restore(&arguments);
+            usage::exit(&command(), &error)
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 mod incomplete;
 mod permissions;
 mod pruning;
+mod rejected;
 mod tokens;
 
 use std::{

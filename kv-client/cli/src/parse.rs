@@ -5,7 +5,7 @@ use std::{any::TypeId, ffi::OsString, path::PathBuf};
 use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches, error::ErrorKind};
 use kv_process::{errln, settings};
 
-use super::{args::Cli, groups::with_grouped_help};
+use super::{args::Cli, groups::with_grouped_help, program::OWN_NAME, snapshot::rejected};
 
 impl Cli {
     /// Parses `arguments`, the first of which is the program. `program` is its name in help texts, and `--version` prints `version`.
@@ -16,22 +16,39 @@ impl Cli {
         let parser = with_grouped_help(Cli::parser(program)).version(version.to_owned());
         Cli::from_arg_matches(&matches(&parser, arguments)?)
     }
+
+    /// For `arguments` that [`Cli::read`] has rejected: if they are a restore, keeps nodes from starting on its empty directory.
+    pub fn mark_rejected_restore(arguments: &[OsString]) {
+        let parser = rejected::lenient(Cli::parser(OWN_NAME));
+        if let Ok(matches) = in_either_order(&parser, arguments, &mut Vec::new()) {
+            rejected::mark_target(&matches);
+        }
+    }
+}
+
+/// Parses a command line, and prints the warnings about it.
+pub(super) fn matches(parser: &clap::Command, arguments: &[OsString]) -> Result<ArgMatches, clap::Error> {
+    let mut warnings = misspelled_variables();
+    let matches = in_either_order(parser, arguments, &mut warnings);
+    warnings.iter().for_each(|warning| errln!("warning: {warning}"));
+    matches
 }
 
 /// As with etcdutl, the flags of `snapshot restore` can come before these words; Kubernetes' guide puts `--data-dir` there.
-pub(super) fn matches(parser: &clap::Command, arguments: &[OsString]) -> Result<ArgMatches, clap::Error> {
-    let mut warnings = misspelled_variables();
+fn in_either_order(
+    parser: &clap::Command,
+    arguments: &[OsString],
+    warnings: &mut Vec<String>,
+) -> Result<ArgMatches, clap::Error> {
     let mut matches = |arguments: &[OsString]| {
         settings::matches(parser.clone(), arguments, is_setting, &mut |warning| {
             warnings.push(warning)
         })
     };
-    let matches = matches(arguments).or_else(|error| match restore_first(arguments) {
+    matches(arguments).or_else(|error| match restore_first(arguments) {
         Some(reordered) if error.kind() == ErrorKind::UnknownArgument => matches(&reordered).or(Err(error)),
         _ => Err(error),
-    });
-    warnings.iter().for_each(|warning| errln!("warning: {warning}"));
-    matches
+    })
 }
 
 /// Whether a flag has a variable, a list or a path. Others may have keys and values, in which every character counts.

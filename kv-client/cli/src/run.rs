@@ -69,7 +69,14 @@ fn report(Cli { mut global, action }: Cli) -> LocalBoxFuture<'static, Exit> {
     Box::pin(async move {
         let outcome = match global.complete().await {
             Ok(()) => dispatch(&global, action.as_ref()).await,
-            Err(failure) => Err(failure),
+            Err(failure) => {
+                if let Some(Action::Snapshot(SnapshotAction::Basic(SnapshotCommand::Restore(restore)))) =
+                    &action
+                {
+                    restore.mark_target();
+                }
+                Err(failure)
+            }
         };
         let mut failure = match outcome {
             Ok(exit) => return exit,

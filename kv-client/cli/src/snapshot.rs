@@ -4,6 +4,7 @@
 mod files;
 mod member;
 mod prune;
+pub(crate) mod rejected;
 mod remote;
 mod restore;
 mod save;

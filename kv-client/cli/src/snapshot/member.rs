@@ -9,7 +9,7 @@ use kv_tls::address::Address;
 use crate::exit::{Exit, Failure};
 
 /// The name of a member without `--name`.
-const DEFAULT_NAME: &str = "default";
+pub(super) const DEFAULT_NAME: &str = "default";
 const DEFAULT_TOKEN: &str = "etcd-cluster";
 
 /// The member to create. As in etcdutl, no variable sets these flags: a node's `ETCD_…` variables describe the old cluster.

@@ -89,9 +89,25 @@ const CLIENT_PORT: u16 = 2379;
 /// Distance between the pairs of ports that are tried.
 const PORT_STEP: usize = 100;
 
+impl Restore {
+    fn target(&self) -> PathBuf {
+        self.data_dir
+            .clone()
+            .unwrap_or_else(|| default_dir(self.member.name()))
+    }
+
+    /// Marks the directory of a restore that fails before it runs.
+    pub(crate) fn mark_target(&self) {
+        mark(&self.target());
+    }
+}
+
+pub(super) fn default_dir(name: &str) -> PathBuf {
+    format!("{name}.quorate").into()
+}
+
 pub(super) async fn run(args: &Restore) -> Outcome {
-    let default_dir = || format!("{}.quorate", args.member.name()).into();
-    let data_dir = &args.data_dir.clone().unwrap_or_else(default_dir);
+    let data_dir = &args.target();
     let unfinished = begin(data_dir)?;
 
     let founder = args.member.founder().map_err(with_mark_hint)?;
@@ -154,6 +170,14 @@ fn begin(data_dir: &Path) -> Result<Unfinished, Failure> {
     // If this attempt fails under sudo, the owner of the directory must be able to repeat it.
     private::hand_over(data_dir).map_err(|error| unwritable(data_dir, &error))?;
     Ok(unfinished)
+}
+
+/// Marks a missing or empty directory for a restore that was rejected. The caller reports that rejection, so other errors are ignored.
+pub(super) fn mark(data_dir: &Path) {
+    if begin(data_dir).is_ok() {
+        let shown = kv_process::plain::Plain(data_dir.display());
+        errln!("note: no node starts on {shown} until a restore into it succeeds");
+    }
 }
 
 fn with_mark_hint(mut failure: Failure) -> Failure {

@@ -1,0 +1,59 @@
+//! Marks the data directory of a restore whose command line is invalid, as any other failed restore does.
+//!
+//! The line is parsed again without checking values. If that fails too, the directory is not known: an unknown flag may be a misspelled
+//! `--data-dir`.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use clap::{
+    Arg, ArgMatches, Command, Id,
+    builder::{Resettable, ValueParser},
+};
+
+use super::member::DEFAULT_NAME;
+use super::restore::{default_dir, mark};
+
+/// Makes a parser accept any value or none, except for the flags that select the directory.
+pub(crate) fn lenient(parser: Command) -> Command {
+    let relax = |arg: Arg| {
+        let arg = arg.env(None::<&str>).requires(Resettable::<Id>::Reset);
+        if !arg.get_action().takes_values() || matches!(arg.get_id().as_str(), "data_dir" | "name") {
+            return arg;
+        }
+        arg.value_parser(ValueParser::os_string())
+            .required(false)
+            .num_args(0..=1)
+            .allow_negative_numbers(true)
+    };
+    parser.mut_args(relax).mut_subcommand("snapshot", |snapshot| {
+        snapshot.mut_subcommand("restore", |restore| restore.mut_args(relax))
+    })
+}
+
+/// Marks the directory, if these matches of a [`lenient`] parser are those of a restore.
+pub(crate) fn mark_target(matches: &ArgMatches) {
+    if let Some(dir) = target(matches) {
+        mark(&dir);
+    }
+}
+
+fn target(matches: &ArgMatches) -> Option<PathBuf> {
+    let restore = matches
+        .subcommand_matches("snapshot")?
+        .subcommand_matches("restore")?;
+
+    // A script that has found no backup may go on to start a new cluster.
+    let has_backup = restore
+        .get_one::<OsString>("file")
+        .is_some_and(|file| !file.is_empty());
+    if !has_backup && !restore.get_flag("must_exist") {
+        return None;
+    }
+
+    let name = restore
+        .get_one::<String>("name")
+        .map_or(DEFAULT_NAME, String::as_str);
+    let given = restore.get_one::<PathBuf>("data_dir").cloned();
+    Some(given.unwrap_or_else(|| default_dir(name)))
+}
