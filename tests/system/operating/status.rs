@@ -6,9 +6,10 @@ use serde_json::{Value, json};
 
 use crate::harness::{
     Cluster, DEADLINE, Execute, Finished, Launcher, Process, System, client_command, eventually, free_ports,
+    quorate,
 };
 
-async fn run(endpoints: &str, line: &str) -> Finished {
+pub(super) async fn run(endpoints: &str, line: &str) -> Finished {
     let mut command = client_command(endpoints, line);
     command.arg("--dial-timeout=60s");
     command.run_async().await
@@ -23,13 +24,13 @@ async fn until_shows(endpoints: &str, line: &str, text: &str) {
     .await;
 }
 
-async fn enable_users(cluster: &Cluster) {
+pub(super) async fn enable_users(cluster: &Cluster) {
     for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
         run(&cluster.urls()[0], line).await.assert_success();
     }
 }
 
-fn http() -> reqwest::Client {
+pub(super) fn http() -> reqwest::Client {
     reqwest::Client::builder()
         .no_proxy()
         .timeout(DEADLINE)
@@ -100,6 +101,27 @@ async fn a_login_without_a_leader_shows_the_status_and_nothing_else() {
     cluster.nodes[1].start_again();
     cluster.ready().await;
     assert_only_shows_status(url, &token).await;
+}
+
+#[tokio::test]
+async fn a_user_sees_what_a_forming_cluster_waits_for() {
+    let mut cluster = Launcher::new(3).joining(3).prepare();
+    cluster.nodes[0].start_again();
+    let url = &cluster.urls()[0];
+
+    eventually("the progress", || async {
+        let mut status = quorate();
+        status.args([
+            "status",
+            "--user=root:secret",
+            "--command-timeout=1s",
+            "--endpoints",
+            url,
+        ]);
+        let error = status.run_async().await.stderr_text();
+        error.contains("1 of 3").then_some(()).ok_or(error)
+    })
+    .await;
 }
 
 async fn assert_two_clusters(one: &str, other: &str, flags: &str, evidence: &str) {

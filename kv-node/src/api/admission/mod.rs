@@ -48,6 +48,7 @@ const QUORUM_WAIT_MAX: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 pub(crate) struct Admission {
     starting: Router,
+    progress: watch::Receiver<String>,
     started: Arc<SetOnce<(Node, ClientPort)>>,
     opened: CancellationToken,
 }
@@ -159,7 +160,8 @@ impl Admission {
     /// `progress` describes what the node is waiting for.
     pub(crate) fn new(progress: watch::Receiver<String>) -> Admission {
         Admission {
-            starting: starting::router(progress),
+            starting: starting::router(progress.clone()),
+            progress,
             started: Arc::default(),
             opened: CancellationToken::new(),
         }
@@ -212,6 +214,9 @@ impl Admission {
             _ => START_WAIT,
         };
         let Ok((node, port)) = timeout(start_wait, self.started.wait()).await else {
+            if client == Client::Quorate && need == Need::Users {
+                return starting::login_refusal(&self.progress.borrow());
+            }
             if client != Client::Http || need != Need::Node || gateway::is_path(request.uri().path()) {
                 return starting::refusal(client, request.uri().path(), Obstacle::Starting);
             }

@@ -75,6 +75,17 @@ pub(super) fn refusal(client: Client, path: &str, obstacle: Obstacle) -> Respons
     }
 }
 
+/// Refuses the login of `quorate status --user` with the progress that `/v1/cluster` shows to everybody.
+pub(super) fn login_refusal(progress: &str) -> Response {
+    let mut status = Status::from(ApiError::from(ReadBarrierError::NoLeader));
+    // Clients ignore a header that is not printable ASCII.
+    let progress = progress.replace(|c: char| !c.is_ascii_graphic(), " ");
+    if let Ok(reason) = MetadataValue::try_from(format!("{STARTING}: {progress}")) {
+        status.metadata_mut().insert("quorate-reason", reason);
+    }
+    status.into_http()
+}
+
 /// The error of a node that knows no leader yet. At "no leader", etcd's client libraries end a watch for good, also if only the login before it
 /// fails, and tell their program that its leases are lost. But the other members may well have a leader.
 fn no_leader(path: &str) -> ApiError {
