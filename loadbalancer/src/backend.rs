@@ -69,6 +69,8 @@ pub(crate) struct LastCheck {
     pub has_response: bool,
     /// Whether the response declared that slow requests never delay health checks.
     pub is_concurrent: bool,
+    /// The ID of the Raft term that a node has reported, see [`crate::terms`].
+    pub term_id: Option<u64>,
 }
 
 /// What speaks against a backend if none is usable. The least suspect ones get the requests: checks that fail everywhere must

@@ -8,12 +8,13 @@
 //!
 //! Cluster ids can follow from the flags. If a cluster has moved and its old machines start with empty disks, they form a
 //! second one with the same id. Nodes that have no member in common with the chosen cluster are therefore excluded too,
-//! until none of its nodes responds.
+//! until none of its nodes responds. So are copies with a common member, which [`crate::terms`] detects.
 
 use parking_lot::Mutex;
 
-use crate::backend::Backend;
+use crate::backend::{Backend, LastCheck};
 use crate::health::State;
+use crate::terms::Terms;
 
 /// The cluster that is served, once it is known.
 #[derive(Debug, Default)]
@@ -28,6 +29,7 @@ struct Choice {
     is_confirmed: bool,
     /// The member ids that a healthy node of this cluster has last reported.
     members: Vec<u64>,
+    terms: Terms,
 }
 
 impl Choice {
@@ -52,11 +54,23 @@ impl Choice {
         Some(listed.iter().any(|id| self.members.contains(id)))
     }
 
+    /// Whether a node's cluster id or member list shows that it belongs to another cluster.
+    fn has_other_ids(&self, backend: &Backend) -> bool {
+        let ids = backend.cluster_id().zip(self.id);
+        ids.is_some_and(|(reported, served)| reported != served)
+            || self.shares_member_with(backend) == Some(false)
+    }
+
+    fn excludes(&self, backend: &Backend) -> bool {
+        self.has_other_ids(backend) || self.terms.is_copy(backend.addr)
+    }
+
     /// Lets a cluster with the same id take over if no node of the chosen one responds.
     fn review_members<'a>(&mut self, mut backends: impl Iterator<Item = &'a Backend> + Clone) {
         let has_survivor = backends.clone().any(|backend| {
             let responds = backend.last_check().is_none_or(|check| check.has_response);
-            self.shares_member_with(backend) == Some(true) && (responds || backend.state().0 != State::Down)
+            let is_own = self.shares_member_with(backend) == Some(true) && !self.excludes(backend);
+            is_own && (responds || backend.state().0 != State::Down)
         });
         if has_survivor {
             return;
@@ -88,7 +102,7 @@ impl Cluster {
 
     /// Records the cluster id that a healthy node reports; 0 means unknown. If the node comes from a seed, its cluster
     /// replaces a provisional choice. Returns whether the id or the state of the node has changed.
-    pub(crate) fn reported(&self, backend: &Backend, id: u64, is_seed: bool) -> bool {
+    pub(crate) fn reported(&self, backend: &Backend, id: u64, is_seed: bool, check: &LastCheck) -> bool {
         let mut choice = self.choice.lock();
         let is_new_id = backend.set_cluster_id(id);
         if !choice.is_confirmed && is_seed && id != 0 {
@@ -96,10 +110,31 @@ impl Cluster {
         }
         choice.is_confirmed |= choice.id == Some(id);
         let lists_members = !backend.members.lock().is_empty();
-        if lists_members && choice.id == Some(id) && choice.shares_member_with(backend) != Some(false) {
+        let is_doubtful = choice.excludes(backend) || choice.terms.contradicts(check);
+        if lists_members && choice.id == Some(id) && !is_doubtful {
             choice.members.clone_from(&backend.members.lock());
         }
         judge(backend, &choice, is_new_id) || is_new_id
+    }
+
+    /// Records the term in a node's health check. Returns whether the state of the node has changed.
+    pub(crate) fn checked(&self, backend: &Backend, check: &LastCheck) -> bool {
+        let mut choice = self.choice.lock();
+        if choice.has_other_ids(backend) {
+            choice.terms.forget(backend.addr);
+        } else {
+            choice
+                .terms
+                .record(backend.addr, check, backend.state().0 == State::Down);
+        }
+        judge(backend, &choice, false)
+    }
+
+    /// Whether a successful check must not bring a node up yet, because the node may belong to a copy. A node that is up stays up, so
+    /// that an election interrupts nothing.
+    pub(crate) fn must_wait(&self, backend: &Backend, check: &LastCheck) -> bool {
+        let choice = self.choice.lock();
+        matches!(backend.state().0, State::Unchecked | State::Down) && choice.terms.contradicts(check)
     }
 
     /// Reviews the choice, and excludes the nodes of other clusters. `backends` yields each backend and whether it comes
@@ -116,7 +151,7 @@ impl Cluster {
 
         let mut own = backends
             .clone()
-            .filter(|(backend, _)| backend.cluster_id() == choice.id);
+            .filter(|(backend, _)| backend.cluster_id() == choice.id && !choice.excludes(backend));
         let is_kept = match (choice.id, favorite) {
             (Some(_), None) => own.next().is_some(),
             (Some(id), Some(favorite)) if choice.is_confirmed => {
@@ -135,6 +170,12 @@ impl Cluster {
         }
         choice.review_members(backends.clone().map(|(backend, _)| backend));
 
+        let comparable = backends
+            .clone()
+            .filter(|(backend, _)| !choice.has_other_ids(backend));
+        let comparable: Vec<_> = comparable.map(|(backend, _)| backend.addr).collect();
+        choice.terms.retain(&comparable);
+
         for (backend, _) in backends {
             judge(backend, &choice, false);
         }
@@ -148,20 +189,20 @@ fn count(seeds: &[Option<u64>], id: u64) -> usize {
 
 /// Excludes a node of another cluster, or admits it again. Returns whether this changed its state.
 fn judge(backend: &Backend, choice: &Choice, is_new_id: bool) -> bool {
-    let has_other_members = choice.shares_member_with(backend) == Some(false);
-    let (reported, served) = match (backend.cluster_id(), choice.id) {
-        (Some(reported), Some(served)) if reported != served || has_other_members => (reported, served),
-        _ => return backend.set_foreign(false),
-    };
+    if !choice.excludes(backend) {
+        return backend.set_foreign(false);
+    }
+
     let changed = backend.set_foreign(true);
     if changed || is_new_id {
         tracing::warn!(
             backend = %backend.addr,
-            cluster_id = %format_args!("{reported:x}"),
-            served = %format_args!("{served:x}"),
-            has_other_members,
-            "the node belongs to another cluster: sending it no requests. That cluster takes over once it has most of the \
-             seeds and no node of the served one responds"
+            cluster_id = %format_args!("{:x}", backend.cluster_id().unwrap_or(0)),
+            served = %format_args!("{:x}", choice.id.unwrap_or(0)),
+            has_other_members = choice.shares_member_with(backend) == Some(false),
+            has_other_history = choice.terms.is_copy(backend.addr),
+            "the node belongs to another cluster: sending it no requests. That cluster can take over once no node of the \
+             served one responds"
         );
     }
     changed

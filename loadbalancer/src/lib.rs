@@ -55,6 +55,7 @@ mod service_health;
 mod services;
 mod shares;
 mod stats;
+mod terms;
 mod tls;
 mod traced;
 mod turns;

@@ -361,6 +361,7 @@ mod tests {
                 at: Instant::now(),
                 has_response: true,
                 is_concurrent: false,
+                term_id: None,
             };
             backend.checked(check);
             backend

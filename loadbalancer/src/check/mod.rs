@@ -157,10 +157,19 @@ pub(crate) async fn watch(
             } else if let Some(id) = identify(&backend.dial, timing.timeout, &login).await {
                 until_identify = IDENTIFY_EVERY;
                 *backend.members.lock() = id.members;
-                let judged = cluster.reported(&backend, id.cluster, is_seed);
+                let judged = cluster.reported(&backend, id.cluster, is_seed, &check);
                 if backend.set_member_id(id.member) || judged {
                     changed.notify_one();
                 }
+            }
+        }
+        if backend.kind == Kind::Node {
+            if cluster.checked(&backend, &check) {
+                until_identify = 0;
+                changed.notify_one();
+            }
+            if cluster.must_wait(&backend, &check) {
+                continue;
             }
         }
         if backend.checked(check) {

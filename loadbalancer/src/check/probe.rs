@@ -35,6 +35,8 @@ const SHOWN_CHARS_MAX: usize = 160;
 const USER_AGENT: &str = "quorate-health-check";
 /// The response header with which a server declares that slow requests never delay its health checks.
 const CONCURRENT: &str = "quorate-concurrent";
+/// The response header in which a node reports the ID of its Raft term, in hexadecimal.
+const TERM_ID: &str = "quorate-term-id";
 const READYZ: &str = "/readyz";
 
 /// How a server is checked.
@@ -50,6 +52,7 @@ pub(super) struct Probe {
 struct Answer {
     status: StatusCode,
     is_concurrent: bool,
+    term_id: Option<u64>,
     /// When its head arrived.
     at: Instant,
     /// As much of its body as arrived in time.
@@ -87,6 +90,7 @@ impl Probe {
         let started = Instant::now();
         let mut has_response = false;
         let mut is_concurrent = false;
+        let mut term_id = None;
         let (good, text, ended) = if self.dial.protocol == Protocol::Grpc {
             let verdict = tokio::time::timeout(timeout, ask_grpc(&self.dial, timeout)).await;
             let (good, text) =
@@ -98,6 +102,7 @@ impl Probe {
                     let (good, text) = self.judge(&answer);
                     has_response = true;
                     is_concurrent = answer.is_concurrent;
+                    term_id = answer.term_id;
                     (good, text, answer.at)
                 }
                 Ok(None) => (
@@ -115,6 +120,7 @@ impl Probe {
             at: ended,
             has_response,
             is_concurrent,
+            term_id,
         }
     }
 
@@ -163,6 +169,10 @@ impl Probe {
                 .headers()
                 .get(CONCURRENT)
                 .is_some_and(|value| value == "1"),
+            term_id: response
+                .headers()
+                .get(TERM_ID)
+                .and_then(|id| u64::from_str_radix(id.to_str().ok()?, 16).ok()),
             at: Instant::now(),
             body: Vec::new(),
         };

@@ -536,7 +536,10 @@ impl Discovery {
             {
                 continue;
             }
-            let identity = |entry: &Entry| (entry.backend.member_id(), entry.backend.cluster_id());
+            // An excluded copy has the same ids as its original, but is another node.
+            let identity = |Entry { backend, .. }: &Entry| {
+                (backend.member_id(), backend.cluster_id(), backend.is_barred())
+            };
             let twin = id.and_then(|_| chosen.iter_mut().find(|e| identity(e) == identity(entry)));
             match twin {
                 Some(twin) if is_better(entry, twin) => *twin = entry,

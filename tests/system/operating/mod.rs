@@ -1,5 +1,6 @@
 //! What the manual tells operators: the first cluster, its recovery, the file for browsers, and the runbooks.
 
+mod balancer;
 mod status;
 
 use std::collections::BTreeSet;

@@ -59,6 +59,9 @@ const PATHS: [&str; 19] = [
 /// The name of etcd's check that a member is a voter.
 const NON_LEARNER: &str = "non_learner";
 
+/// The header of `/readyz` by which balancers tell a cluster from its copies. They rely on the ID being read after the linearizable read.
+const TERM_ID: &str = "quorate-term-id";
+
 /// The operational endpoints.
 pub(in crate::api) fn router() -> Router<Api> {
     Router::new()
@@ -208,7 +211,10 @@ async fn readyz(State(api): State<Api>, name: Option<Path<String>>, uri: Uri) ->
         }],
         _ => ready(&api).await,
     };
-    answer(checks, name, &uri)
+
+    let term_id = api.node().inner.peer_logs.history().followed();
+    let header = (term_id != 0).then(|| [(TERM_ID, format!("{term_id:x}"))]);
+    (header, answer(checks, name, &uri)).into_response()
 }
 
 /// The readiness checks: the node's own checks and test reads.

@@ -217,6 +217,7 @@ mod tests {
         backend.checked(LastCheck {
             has_response: true,
             is_concurrent: false,
+            term_id: None,
             good: true,
             text: "<script>&".to_owned(),
             latency: Duration::ZERO,

@@ -1,0 +1,197 @@
+//! Tells the served cluster from a copy that has the same cluster and member IDs. No I/O.
+//!
+//! Each leader draws an ID for its term, which nodes report in their health checks. A successful check includes a linearizable read, and
+//! a cluster never serves such a read in an earlier term again. Two terms that serve at the same time therefore belong to two clusters.
+//! Different IDs alone prove nothing, because an election or a restore may lie between two checks.
+//!
+//! Nodes are compared with the healthy node that has been served for the longest time. Nodes that report no term, such as etcd and
+//! releases up to 0.1.4, are not compared.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Instant;
+
+use crate::backend::LastCheck;
+
+/// Whether a node belongs to the served cluster.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum Standing {
+    #[default]
+    Undecided,
+    Served,
+    Copy,
+}
+
+/// When a node was seen to serve in a term.
+#[derive(Debug, Clone, Copy)]
+struct Term {
+    id: u64,
+    first_response: Instant,
+    last_request: Instant,
+}
+
+impl Term {
+    fn overlaps(&self, other: &Term) -> bool {
+        self.last_request > other.first_response && other.last_request > self.first_response
+    }
+}
+
+#[derive(Debug, Default)]
+struct Node {
+    standing: Standing,
+    /// `None` if its last check has failed.
+    term: Option<Term>,
+    /// Since when it has been served without a sign of a restart. After a restart, it may have other data.
+    served_since: Option<Instant>,
+    /// Whether it is down, and does not respond either.
+    is_gone: bool,
+}
+
+impl Node {
+    fn record(&mut self, check: &LastCheck, is_down: bool) {
+        self.is_gone = is_down && !check.has_response;
+        if check.term_id.is_none() {
+            self.served_since = None;
+        }
+
+        let continued = self.term.filter(|term| Some(term.id) == check.term_id);
+        self.term = check.term_id.filter(|_| check.good).map(|id| Term {
+            id,
+            first_response: continued.map_or(check.at, |term| term.first_response),
+            last_request: check.at - check.latency,
+        });
+    }
+}
+
+/// The terms of the nodes whose other IDs match the served cluster.
+#[derive(Debug, Default)]
+pub(crate) struct Terms {
+    nodes: BTreeMap<SocketAddr, Node>,
+}
+
+impl Terms {
+    /// Records a health check, and judges the node if it has passed.
+    pub(crate) fn record(&mut self, addr: SocketAddr, check: &LastCheck, is_down: bool) {
+        if check.good && check.term_id.is_none() {
+            return self.forget(addr);
+        }
+        let node = self.nodes.entry(addr).or_default();
+        node.record(check, is_down);
+        let Some(term) = node.term else { return };
+
+        let standing = match self.served_term() {
+            Some(served) if served.id == term.id => Standing::Served,
+            Some(served) if served.overlaps(&term) => Standing::Copy,
+            Some(_) => return,
+            // A survivor without a quorum may have the only data.
+            None if self.is_copy(addr) && self.has_survivor() => return,
+            None => Standing::Served,
+        };
+        if standing == Standing::Served && self.is_copy(addr) && !self.has_survivor() {
+            tracing::warn!(backend = %addr, "switching to a cluster with the same id and another history");
+        }
+
+        let node = self.nodes.entry(addr).or_default();
+        node.standing = standing;
+        node.served_since = (standing == Standing::Served).then_some(node.served_since.unwrap_or(check.at));
+    }
+
+    /// Whether a node is proven to belong to another cluster.
+    pub(crate) fn is_copy(&self, addr: SocketAddr) -> bool {
+        self.nodes
+            .get(&addr)
+            .is_some_and(|node| node.standing == Standing::Copy)
+    }
+
+    /// Whether a successful check reports another term than the served one. Later checks show whether an election explains that.
+    pub(crate) fn contradicts(&self, check: &LastCheck) -> bool {
+        let terms = check.term_id.zip(self.served_term());
+        check.good && terms.is_some_and(|(id, served)| id != served.id)
+    }
+
+    pub(crate) fn forget(&mut self, addr: SocketAddr) {
+        self.nodes.remove(&addr);
+    }
+
+    /// Forgets all other nodes.
+    pub(crate) fn retain(&mut self, addrs: &[SocketAddr]) {
+        self.nodes.retain(|addr, _| addrs.contains(addr));
+    }
+
+    fn served_term(&self) -> Option<Term> {
+        let healthy = self
+            .nodes
+            .values()
+            .filter_map(|node| node.served_since.zip(node.term));
+        healthy.min_by_key(|(since, _)| *since).map(|(_, term)| term)
+    }
+
+    fn has_survivor(&self) -> bool {
+        self.nodes
+            .values()
+            .any(|node| node.standing == Standing::Served && !node.is_gone)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    /// The excluded nodes after a series of checks. `a1`: node a is ready in term 1. `a1!`: it has no quorum. `a?`: it is ready, and
+    /// reports no term. `a?!`: it is starting. `a-`: it is down, and does not respond.
+    fn copies_after(checks: &str) -> String {
+        let addr = |name: u8| SocketAddr::from(([127, 0, 0, 1], u16::from(name)));
+        let mut terms = Terms::default();
+        let mut at = Instant::now();
+        for word in checks.split(' ') {
+            at += Duration::from_secs(1);
+            let check = LastCheck {
+                good: !word.ends_with(['!', '-']),
+                text: String::new(),
+                latency: Duration::ZERO,
+                at,
+                has_response: !word.ends_with('-'),
+                is_concurrent: false,
+                term_id: word[1..2].parse().ok(),
+            };
+            terms.record(addr(word.as_bytes()[0]), &check, !check.good);
+        }
+        (b'a'..=b'c')
+            .filter(|name| terms.is_copy(addr(*name)))
+            .map(char::from)
+            .collect()
+    }
+
+    #[test]
+    fn only_terms_that_serve_at_the_same_time_are_two_clusters() {
+        for (what, checks, copies) in [
+            ("a copy", "a1 b2 a1 b2", "b"),
+            ("a frozen leader", "a1 b1 b2 b2 b2", ""),
+            ("an election between all checks", "a1 b2 a3 b4 a5 b6", ""),
+            ("a deposed leader", "a1 b1 b2 a1! b2", ""),
+            ("a restore of two members", "a1 b1 c1 a2 b2 c?! a2 b2", ""),
+            ("an earlier release", "a1 b? a1 b?", ""),
+            ("the oldest node is wiped", "a1 b1 a?! a2 b1 a2", "a"),
+            ("a copy appears during an outage", "a1 a1! b2 a3 b2 a3 b2", "b"),
+        ] {
+            assert_eq!(copies_after(checks), copies, "{what}");
+        }
+    }
+
+    #[test]
+    fn a_copy_stays_excluded_until_it_joins_or_no_served_node_responds() {
+        for (what, checks, copies) in [
+            ("a lost quorum", "a1! b2", "b"),
+            ("a restart", "a?! b2 a3 b2", "b"),
+            ("a restart of the copy", "b- a1! b4", "b"),
+            ("the copy joins", "b- b1", ""),
+            ("an earlier release replaces the copy", "b- b?", ""),
+            ("the served cluster stops", "a- b2", ""),
+            ("the replaced cluster returns", "a- b2 a3 b2 a3", "a"),
+        ] {
+            assert_eq!(copies_after(&format!("a1 b2 a1 b2 {checks}")), copies, "{what}");
+        }
+    }
+}

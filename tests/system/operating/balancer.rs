@@ -1,0 +1,116 @@
+//! A balancer whose seeds include a copy of its cluster, with the same cluster ID and member ID.
+
+use serde_json::Value;
+
+use super::status::{enable_users, http, run};
+use crate::harness::{Cluster, Launcher, Process, eventually, free_ports};
+
+struct Balancer {
+    process: Process,
+    port: u16,
+}
+
+impl Balancer {
+    /// It has no user, so nodes with authentication tell it as little as possible.
+    fn start(cluster: &Cluster, seeds: &str) -> Balancer {
+        let port = free_ports(2);
+        let arguments = [
+            "balancer".to_owned(),
+            format!("--listen-client=127.0.0.1:{port}"),
+            format!("--listen-stats=127.0.0.1:{}", port + 1),
+            format!("--seed={seeds}"),
+            "--check-interval=50ms".to_owned(),
+            "--check-timeout=60s".to_owned(),
+        ];
+        let process = Process::start("balancer", cluster.dir(), arguments);
+        Balancer { process, port }
+    }
+
+    async fn run(&self, line: &str) -> String {
+        let endpoint = format!("127.0.0.1:{}", self.port);
+        run(&endpoint, line).await.assert_success()
+    }
+
+    /// Waits until all nodes of a cluster are in a state, and returns the statistics of the first.
+    async fn until(&self, cluster: &Cluster, state: &str) -> Value {
+        let url = format!("http://127.0.0.1:{}/stats.json", self.port + 1);
+        eventually(state, || async {
+            let response = http().get(&url).send().await.map_err(|error| error.to_string())?;
+            let stats: Value = serde_json::from_str(&response.text().await.unwrap()).unwrap();
+
+            let mut backends = stats["pools"][0]["backends"].as_array().unwrap().clone();
+            backends.retain(|it| {
+                cluster
+                    .members
+                    .iter()
+                    .any(|member| it["address"] == member.address())
+            });
+            backends.retain(|it| it["state"] == state);
+            if backends.len() < cluster.members.len() {
+                return Err(stats.to_string());
+            }
+            Ok(backends.remove(0))
+        })
+        .await
+    }
+}
+
+/// A node that advertises the same peer URL as the only member of a cluster, and so derives the same IDs.
+fn twin_of(cluster: &Cluster) -> Cluster {
+    let mut twin = Launcher::new(1)
+        .peer_urls([&cluster.members[0].peer_url])
+        .prepare();
+    let arguments = &mut twin.nodes[0].program().arguments;
+    let at = arguments
+        .iter()
+        .position(|it| it == "--listen-peer-urls")
+        .unwrap();
+    arguments[at + 1] = format!("http://127.0.0.1:{}", free_ports(1));
+    twin
+}
+
+#[tokio::test]
+async fn a_copy_with_the_same_ids_gets_no_requests_until_the_served_cluster_stops() {
+    let mut cluster = Launcher::new(1).flags(["--bcrypt-cost=4"]).start().await;
+    enable_users(&cluster).await;
+    let mut twin = twin_of(&cluster);
+    let balancer = Balancer::start(&cluster, &format!("{},{}", twin.addresses(), cluster.addresses()));
+    balancer.until(&cluster, "up").await;
+    balancer.run("put a 1 --user root:secret").await;
+
+    twin.start_all();
+    balancer.until(&twin, "wrong cluster").await;
+    assert_eq!(balancer.run("get a --user root:secret").await, "a\n1\n");
+    let served = balancer.until(&cluster, "up").await;
+    let excluded = balancer.until(&twin, "wrong cluster").await;
+    assert_eq!(excluded["requests"], 0);
+    for id in ["cluster_id", "member_id"] {
+        assert_eq!(excluded[id], served[id]);
+    }
+
+    cluster.kill_all();
+    balancer.until(&twin, "up").await;
+    balancer.run("put a 2").await;
+}
+
+#[tokio::test]
+async fn an_election_or_new_disks_at_the_same_addresses_exclude_no_node() {
+    let mut cluster = Launcher::new(3).start().await;
+    let balancer = Balancer::start(&cluster, &cluster.addresses());
+    balancer.until(&cluster, "up").await;
+
+    let leader = cluster.leader().await;
+    cluster.nodes[leader].kill();
+    cluster.nodes[leader].start_again();
+    cluster.ready().await;
+    balancer.until(&cluster, "up").await;
+
+    cluster.kill_all();
+    balancer.until(&cluster, "down").await;
+    (0..3).for_each(|at| cluster.wipe(at));
+    cluster.start_all();
+    balancer.until(&cluster, "up").await;
+
+    let log = balancer.process.log();
+    assert!(!log.contains("another cluster"), "{log}");
+}
