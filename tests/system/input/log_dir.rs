@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, process::Command};
 
-use crate::harness::{DEADLINE, Process, eventually, free_ports};
+use crate::harness::{DEADLINE, Execute, Process, QUORATE, eventually, free_ports};
 
 /// A place for single nodes that are started one after the other.
 struct Machine {
@@ -91,6 +91,31 @@ async fn the_log_is_found_again_with_and_without_the_flag() {
     machine.has_the_key(Some("disk/")).await;
     machine.has_the_key(None).await;
     assert_eq!(fs::read(of_etcd).unwrap(), b"not ours");
+}
+
+/// Copying a log to `wal` would write through the link, possibly into the log of another survivor.
+#[tokio::test]
+async fn recover_says_to_replace_the_link_in_a_copied_directory() {
+    let machine = Machine::new();
+    machine.writes(Some("disk")).await.terminate(DEADLINE).await;
+    copy(&machine.path("data"), &machine.path("copy"));
+    let recover = |dirs: &[&str]| {
+        let paths = dirs.iter().map(|dir| machine.path(dir));
+        let finished = Command::new(QUORATE).arg("recover").args(paths).run();
+        finished.text() + &finished.stderr_text()
+    };
+
+    let shared = recover(&["data", "copy"]);
+    assert!(shared.contains("replace the link"), "{shared}");
+
+    fs::rename(machine.path("disk"), machine.path("elsewhere")).unwrap();
+    let missing = recover(&["copy"]);
+    assert!(missing.contains("replace the link"), "{missing}");
+
+    fs::remove_file(machine.path("copy/wal")).unwrap();
+    copy(&machine.path("elsewhere/quorate"), &machine.path("copy/wal"));
+    let repaired = recover(&["copy"]);
+    assert!(repaired.contains("log up to entry"), "{repaired}");
 }
 
 #[tokio::test]

@@ -37,7 +37,10 @@ pub enum SurvivorError {
         "this is not a data directory: there is no identity.json. If only that is lost, `quorate salvage` makes a backup of the data"
     )]
     NoIdentity,
-    #[error("it is in use by another process, or given twice: stop its node, and specify it once")]
+    #[error(
+        "it is in use by another process, or given twice: stop its node, and specify it once. If it is a copy whose `wal` \
+         links to another node's log, replace the link with a copy of its own log"
+    )]
     InUse,
     #[error("this node never belonged to a cluster")]
     NoCluster,
@@ -190,7 +193,7 @@ fn read(path: &Path, site: &Site) -> Result<(Attempt, Option<Vote>), SurvivorErr
     let log = site.read_log(progress)?.ok_or_else(|| {
         damaged(
             path,
-            "the log is missing; if the node had --wal-dir, copy that log to `wal` in this directory",
+            "the log is missing; if the node had --wal-dir, replace the link `wal` with a copy of that log",
         )
     })?;
     // In a container, the data directory may be the only place that can be written.

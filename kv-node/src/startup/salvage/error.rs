@@ -35,8 +35,9 @@ pub enum Error {
     #[error("cannot read the log")]
     Log(#[source] kv_wal::OpenError),
     #[error(
-        "{} has the log of member {owner:x}, but the data directory belongs to member {member:x}: put that member's log at \
-         `wal` in the data directory. `salvage` also accepts it with --wal-dir, or an empty directory to do without a log",
+        "{} has the log of member {owner:x}, but the data directory belongs to member {member:x}: move `wal` aside, which \
+         may be a link, and put that member's log in its place. `salvage` also accepts the log with --wal-dir, or an empty \
+         directory to do without a log",
         dir.display()
     )]
     ForeignLog { dir: PathBuf, owner: u64, member: u64 },
