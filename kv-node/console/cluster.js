@@ -27,6 +27,7 @@ export function open(root, app) {
     problems: h("ul", { class: "problems", "aria-label": "Problems" }),
     alarms: h("div", { class: "action", hidden: true }, h("button", { type: "button", class: "quiet", onclick: () => disarm(app) }, "Disarm all alarms"), command(DISARM)),
     picture: s("svg", { viewBox: "0 0 400 300", role: "group", class: "picture" }),
+    caption: h("p", { class: "soft" }, "Times are heartbeat round trips from the leader."),
     charts: h("div", { class: "charts" }),
     members: h("ul", { class: "members", "aria-label": "Members" }),
     timeline: h("ol", { class: "timeline", "aria-label": "Events", tabIndex: 0 }),
@@ -40,7 +41,7 @@ export function open(root, app) {
     h("header", { class: "state" }, parts.summary, parts.detail, parts.standby, parts.archive, parts.learners, h("p", { class: "soft" }, "New to this? ", h("a", { href: "raft.html" }, "How Raft works here"))),
     parts.problems,
     parts.alarms,
-    h("div", { class: "overview" }, h("section", { class: "card" }, parts.picture, h("p", { class: "soft" }, "Times are heartbeat round trips from the leader.")), h("section", { class: "card" }, parts.charts)),
+    h("div", { class: "overview" }, h("section", { class: "card" }, parts.picture, parts.caption), h("section", { class: "card" }, parts.charts)),
     parts.members,
     h(
       "div",
@@ -67,6 +68,7 @@ export function open(root, app) {
       problems(parts.problems, report.problems.map((problem) => inDemo(problem, app, report)));
       parts.alarms.hidden = !report.alarms.length;
       picture(parts.picture, app, report);
+      parts.caption.hidden = report.leader === null;
       // Without a leader, this node only knows its own load.
       put(parts.charts, "class", report.leader === null ? "charts stale" : "charts");
       chart(history);

@@ -74,7 +74,7 @@ export function open(root, app) {
     const call = async () => (added = await etcd("cluster/member/add", { peerURLs: urls(answer.url), isLearner: answer.role === "learner" }));
     if (!(await app.attempt(call))) return;
     const explained = answer.role === "learner" ? "It does not vote until you promote it." : "It becomes a voter once it has caught up.";
-    await app.ask(`Now start ${answer.name}`, [`Start it with these environment variables. ${explained}`, command(settings(answer.name, added))], [], "Close");
+    await app.ask(`Now start ${answer.name}`, [`Start it with these environment variables, unless it has --join. ${explained}`, command(settings(answer.name, added))], [], "Close");
   }
 
   function actions(member) {

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::demo::{Demo, PORTS};
-use crate::harness::{DEADLINE, eventually, free_ports, put, put_request};
+use crate::harness::{DEADLINE, Launcher, eventually, free_ports, put, put_request};
 
 /// Size of the pictures.
 const PICTURE: (u32, u32) = (1280, 1000);
@@ -195,18 +195,22 @@ impl Console {
     }
 
     async fn log_in(&self, name: &str, password: &str) {
-        for (field, text) in [("name", name), ("password", password)] {
-            let path = format!("//dialog//input[@name='{field}']");
-            self.browser.act(&path, "value", json!({ "text": text })).await;
-        }
-        let button = "//dialog//button[.='Log in']";
-        self.browser.act(button, "click", json!({})).await;
+        log_in(&self.browser, name, password).await;
     }
 
     async fn end(mut self) {
         self.demo.signal(Signal::INT);
         assert!(self.demo.ended().await.success());
     }
+}
+
+async fn log_in(browser: &Browser, name: &str, password: &str) {
+    for (field, text) in [("name", name), ("password", password)] {
+        let path = format!("//dialog//input[@name='{field}']");
+        browser.act(&path, "value", json!({ "text": text })).await;
+    }
+    let button = "//dialog//button[.='Log in']";
+    browser.act(button, "click", json!({})).await;
 }
 
 /// Saves pictures in light and dark mode, if somebody wants them.
@@ -987,4 +991,27 @@ async fn a_login_is_needed_where_there_are_users() {
     browser.press("Log out").await;
     browser.sees("This cluster requires a login").await;
     console.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_password_user_sees_how_to_recover_without_a_leader() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let mut cluster = Launcher::new(2).start().await;
+    let url = cluster.urls()[0].clone();
+    let mut config = Config::new([url.clone()]);
+    config.request_timeout = DEADLINE;
+    enable_users(&Client::new(config).unwrap(), &["root"], &[]).await;
+    cluster.nodes[1].kill();
+
+    let browser = Browser::open(PICTURE.0, true).await;
+    browser.go(&format!("{url}/console/")).await;
+    log_in(&browser, "root", "secret").await;
+    browser.sees("quorate recover --help").await;
+    let text = browser.run("return document.body.innerText").await.to_string();
+    assert!(!text.contains("round trips from the leader"), "{text}");
+
+    browser.press("Backups").await;
+    browser.sees("add its TLS flags").await;
 }

@@ -64,8 +64,8 @@ pub enum RunError {
         "the data directory is an older copy (a restored disk or virtual machine), or the end of its log is lost. This member \
          may have forgotten votes and writes, so it must not continue: run `quorate member remove {0:x}`, move the directory aside, \
          run `quorate member add`, and start the node with the settings that this prints, which include \
-         --initial-cluster-state existing. If the other members have no quorum, run `quorate recover` on the one with the \
-         newest data"
+         --initial-cluster-state existing. With --join, only move the directory aside, and keep the settings. If the other \
+         members have no quorum, run `quorate recover` on the one with the newest data"
     )]
     RolledBack(u64),
     /// The log or the store cannot be used.
