@@ -105,7 +105,7 @@ def _pause_leader(drill: Drill, site: Site) -> None:
     site.wait_until_ready()
 
 
-@scene("QuorateCallsFail", "curl", needs_root=True)
+@scene("QuorateCallsFail", needs_root=True)
 def clients_use_a_member_that_is_cut_off(drill: Drill) -> None:
     site = drill.site(has_network=True).start_all()
     node = site.followers()[0]
@@ -116,7 +116,7 @@ def clients_use_a_member_that_is_cut_off(drill: Drill) -> None:
         return node.metric("grpc_server_handled_total", 'grpc_code="Unavailable"') > 0
 
     drill.wait("calls end with Unavailable", has_failed_calls)
-    drill.shows("curl 'http://NODE:2379/readyz?verbose'", "[-]", fill={"NODE": node.host})
+    drill.shows("quorate health 'URL/readyz?verbose'", "[-]", fill={"URL": node.client_url})
     drill.finds("member-unreachable", node)
     drill.check(node.metric(drill.runbook.quote("quorate_requests_waiting_for_memory")) == 0, "requests wait for memory")
 
