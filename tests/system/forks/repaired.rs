@@ -11,6 +11,7 @@ use crate::harness::{DEADLINE, Launcher, eventually};
 const COMMON_REVISION: i64 = 4;
 const OF_INTACT: &str = "a=intact b=0 lost=1";
 const OF_MAJORITY: &str = "a=restored b=restored c=0 new=1";
+const STATUS_WITHOUT_LEADER: &str = "quorate status; test $? = 5";
 
 struct Fork {
     rig: Rig,
@@ -232,13 +233,16 @@ async fn an_outvoted_sole_voter_serves_only_after_the_printed_recovery() {
 
     rig.cluster.nodes[1].start_again();
     rig.cluster.nodes[2].start_again();
-    rig.until_prints(0, "quorate status", "quorate recover").await;
+    rig.until_prints(0, STATUS_WITHOUT_LEADER, "quorate recover")
+        .await;
     rig.cluster.nodes[0].terminate(DEADLINE).await;
     rig.move_aside(1).await;
     rig.move_aside(2).await;
 
     rig.cluster.nodes[0].start_again();
-    let status = rig.until_prints(0, "quorate status", "quorate recover").await;
+    let status = rig
+        .until_prints(0, STATUS_WITHOUT_LEADER, "quorate recover")
+        .await;
     rig.refuses_reads(0).await;
 
     let kept = rig.move_aside(0).await;
