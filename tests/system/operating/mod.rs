@@ -78,6 +78,9 @@ async fn every_restore_procedure_works_with_users() {
             "recovery.sh",
             &[
                 login,
+                "readiness_checks",
+                "added_member",
+                "changed_address",
                 "lost_disk",
                 "restore_backup",
                 "salvage_and_restore",

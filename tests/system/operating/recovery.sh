@@ -200,6 +200,29 @@ fork_keeping_minority() {
     has second/majority n2
 }
 
+# The commands of a runbook must get past TLS and the login.
+readiness_checks() {
+    until_shows '[+]leader' eval "$(quoted "$manual/runbooks.md" "quorate health '" | sed "s#URL#$(url 1)#")"
+}
+
+# A node with --join takes the place that `member add` has reserved, without the printed settings.
+added_member() {
+    stop 3
+    follow '' "$manual/members.md" 'member remove'
+    until_shows ETCD_NAME quorate member add n3 --peer-urls "https://127.0.0.3:$((port + 1))"
+    replace_disk 3
+}
+
+changed_address() {
+    local address=https://127.0.0.3:$((port + 3)) file=/etc/quorate/node.env
+    on_servers 3 "cp $file former.env; echo QUORATE_LISTEN_PEER_URLS=$address >>$file; systemctl restart quorate-node"
+    until_shows "$address" quorate member list
+    until_healthy
+
+    on_servers 3 "mv former.env $file; systemctl restart quorate-node"
+    until_shows "https://127.0.0.3:$((port + 1))" quorate member list
+}
+
 # This one must come last, because it replaces n3 with n4.
 dead_machine() {
     stop 3
