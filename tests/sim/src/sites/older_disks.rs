@@ -16,8 +16,9 @@ impl World {
         self.restart(standby, &self.standby_flags(primary)).await;
         let copied = self.roll_back_primary().await?;
 
-        // With its archive, the primary would notice the rollback itself, and begin another lineage.
-        primary.set_flags("");
+        // With its archive, the primary would notice the rollback itself, and begin another lineage. If it only lacked the flag, it
+        // would keep the compacted revisions.
+        primary.set_flags("--archive none");
         primary.start();
         // Otherwise the standby never sees the primary behind it, and only the terms of the log reveal the rollback.
         if self.percent(50) {
@@ -67,6 +68,8 @@ impl World {
         let heartbeat = async || site.ask(Command::Put(put("heartbeat", "v"))).await;
         while until("a write", heartbeat).await?.revision < revision + 20 {}
         self.compact(site).await;
+        // Backups contain compacted revisions until they are swept.
+        self.pause(5_000..6_000).await;
         site.has_clients.set(true);
         Ok(())
     }
