@@ -90,7 +90,9 @@ async fn a_compacted_rollback_begins_a_new_timeline() {
     site.put_disk_back(&world.path("older")).await;
     site.start_with("--archive=none").await;
     overtake_and_compact(&site, last).await;
-    site.restart_with(&format!("--archive={url}")).await;
+    // After a crash, replaying the log could bring the compacted revisions back.
+    site.stop().await;
+    site.start_with(&format!("--archive={url}")).await;
     site.has_archived(site.write("new/", 1).await).await;
 
     let list = world.run(&format!("archive list {url}"));

@@ -6,7 +6,7 @@ use super::{Site, World};
 use crate::harness::{DEADLINE, Execute, QUORATE, eventually, put_request, quorate};
 
 impl Site<'_> {
-    async fn stop(&mut self) {
+    pub(super) async fn stop(&mut self) {
         for node in &mut self.cluster.nodes {
             assert!(node.terminate(DEADLINE).await.success());
         }
