@@ -30,7 +30,7 @@ pub(super) fn check(dir: &Path) -> Result<(), ConfigError> {
     // What `data/` with a stray character after it names.
     let mut others = vec![dir.join("\r"), dir.join(" ")];
     if !has_contents(dir) {
-        others.extend(spellings(dir).into_iter().chain(siblings(dir)));
+        others.extend(similar_paths(dir));
     }
     match others
         .into_iter()
@@ -51,6 +51,13 @@ pub(super) fn default_instead_of(dir: &Path) -> Option<PathBuf> {
         .filter(|other| other.extension().is_some_and(|extension| extension == EXTENSION))
         .filter(|other| DataDir::is_used(other) && !DataDir::is_locked(other))
         .min()
+}
+
+/// The paths that differ from `dir` only by stray characters. They exclude `dir`, which a node that shares it may fill at any moment.
+fn similar_paths(dir: &Path) -> Vec<PathBuf> {
+    let mut paths = [spellings(dir), siblings(dir)].concat();
+    paths.retain(|path| path != dir);
+    paths
 }
 
 /// The path with something in front of it, which makes it relative, and without a comment that an env file has left in it.
@@ -87,4 +94,24 @@ fn siblings(dir: &Path) -> Vec<PathBuf> {
         .filter(|other| is_same(other))
         .map(|other| parent.join(other))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_is_not_similar_to_itself() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("volume");
+        let padded = root.path().join("volume ");
+        fs::create_dir(&dir).unwrap();
+        fs::create_dir(&padded).unwrap();
+
+        for spelling in ["volume", "volume/", "./volume"] {
+            let similar = similar_paths(&root.path().join(spelling));
+            assert!(similar.contains(&padded), "{similar:?}");
+            assert!(!similar.contains(&dir), "{similar:?}");
+        }
+    }
 }
