@@ -32,6 +32,8 @@ use crate::{
 
 /// The name of the control call.
 const CALL: &str = "log";
+/// A question gets one more timeout for this many terms, which take about 10 kB.
+const TERMS_PER_TIMEOUT: usize = 128;
 /// Maximum number of stored URLs of nodes with another history. Beyond it, the oldest is forgotten.
 const RIVAL_URLS_MAX: usize = 16;
 
@@ -178,11 +180,13 @@ impl LogSurvey {
 
     async fn ask(&self, url: &str, request: &Question, own: &Identity) {
         let log = self.peers.summary_for(url);
+        // A member that is far behind follows no leader until it has these terms, so they must also pass a slow link.
+        let terms = log.as_ref().map_or(0, |log| log.terms.len());
+        let limit = self.timeout * (1 + terms / TERMS_PER_TIMEOUT) as u32;
+
         let question = &WithLog { request, log };
-        let call = self
-            .client
-            .call::<Option<LogReport>>(url, CALL, question, self.timeout);
-        let answer = match timeout(self.timeout, call).await {
+        let call = self.client.call::<Option<LogReport>>(url, CALL, question, limit);
+        let answer = match timeout(limit, call).await {
             Ok(Ok(Some(report))) if report.member_id != own.node_id => {
                 match self.is_outsider(url, &report, own).await {
                     Ok(false) => Answer::Report(report),
