@@ -8,7 +8,7 @@
 //!
 //! Cluster ids can follow from the flags. If a cluster has moved and its old machines start with empty disks, they form a
 //! second one with the same id. Nodes that have no member in common with the chosen cluster are therefore excluded too,
-//! until none of its nodes responds. So are copies with a common member, which [`crate::terms`] detects.
+//! until none of its nodes responds. Nodes that have served beside it stay excluded even then, see [`crate::terms`].
 
 use parking_lot::Mutex;
 
@@ -54,15 +54,17 @@ impl Choice {
         Some(listed.iter().any(|id| self.members.contains(id)))
     }
 
-    /// Whether a node's cluster id or member list shows that it belongs to another cluster.
-    fn has_other_ids(&self, backend: &Backend) -> bool {
+    fn has_other_id(&self, backend: &Backend) -> bool {
         let ids = backend.cluster_id().zip(self.id);
         ids.is_some_and(|(reported, served)| reported != served)
-            || self.shares_member_with(backend) == Some(false)
+    }
+
+    fn has_other_members(&self, backend: &Backend) -> bool {
+        self.shares_member_with(backend) == Some(false)
     }
 
     fn excludes(&self, backend: &Backend) -> bool {
-        self.has_other_ids(backend) || self.terms.is_copy(backend.addr)
+        self.has_other_id(backend) || self.has_other_members(backend) || self.terms.is_copy(backend.addr)
     }
 
     /// Lets a cluster with the same id take over if no node of the chosen one responds.
@@ -77,7 +79,8 @@ impl Choice {
         }
 
         let successor = backends.find(|backend| {
-            self.shares_member_with(backend) == Some(false)
+            self.has_other_members(backend)
+                && !self.terms.is_copy(backend.addr)
                 && backend.last_check().is_some_and(|check| check.good)
         });
         if let Some(successor) = successor {
@@ -120,12 +123,11 @@ impl Cluster {
     /// Records the term in a node's health check. Returns whether the state of the node has changed.
     pub(crate) fn checked(&self, backend: &Backend, check: &LastCheck) -> bool {
         let mut choice = self.choice.lock();
-        if choice.has_other_ids(backend) {
+        if choice.has_other_id(backend) {
             choice.terms.forget(backend.addr);
         } else {
-            choice
-                .terms
-                .record(backend.addr, check, backend.state().0 == State::Down);
+            let has_other_members = choice.has_other_members(backend);
+            choice.terms.record(backend.addr, check, has_other_members);
         }
         judge(backend, &choice, false)
     }
@@ -172,7 +174,7 @@ impl Cluster {
 
         let comparable = backends
             .clone()
-            .filter(|(backend, _)| !choice.has_other_ids(backend));
+            .filter(|(backend, _)| !choice.has_other_id(backend));
         let comparable: Vec<_> = comparable.map(|(backend, _)| backend.addr).collect();
         choice.terms.retain(&comparable);
 
@@ -199,10 +201,10 @@ fn judge(backend: &Backend, choice: &Choice, is_new_id: bool) -> bool {
             backend = %backend.addr,
             cluster_id = %format_args!("{:x}", backend.cluster_id().unwrap_or(0)),
             served = %format_args!("{:x}", choice.id.unwrap_or(0)),
-            has_other_members = choice.shares_member_with(backend) == Some(false),
+            has_other_members = choice.has_other_members(backend),
             has_other_history = choice.terms.is_copy(backend.addr),
-            "the node belongs to another cluster: sending it no requests. That cluster can take over once no node of the \
-             served one responds"
+            "the node belongs to another cluster: sending it no requests. To serve that cluster instead, restart the \
+             balancer with only its nodes as seeds"
         );
     }
     changed

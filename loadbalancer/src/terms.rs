@@ -6,6 +6,8 @@
 //!
 //! Nodes are compared with the healthy node that has been served for the longest time. Nodes that report no term, such as etcd and
 //! releases up to 0.1.4, are not compared.
+//!
+//! A proven copy stays excluded while the served nodes are down, because a pause or a restart would otherwise move all clients to it.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -43,13 +45,10 @@ struct Node {
     term: Option<Term>,
     /// Since when it has been served without a sign of a restart. After a restart, it may have other data.
     served_since: Option<Instant>,
-    /// Whether it is down, and does not respond either.
-    is_gone: bool,
 }
 
 impl Node {
-    fn record(&mut self, check: &LastCheck, is_down: bool) {
-        self.is_gone = is_down && !check.has_response;
+    fn record(&mut self, check: &LastCheck) {
         if check.term_id.is_none() {
             self.served_since = None;
         }
@@ -63,31 +62,35 @@ impl Node {
     }
 }
 
-/// The terms of the nodes whose other IDs match the served cluster.
+/// The terms of the nodes that have the served cluster's ID.
 #[derive(Debug, Default)]
 pub(crate) struct Terms {
     nodes: BTreeMap<SocketAddr, Node>,
 }
 
 impl Terms {
-    /// Records a health check, and judges the node if it has passed.
-    pub(crate) fn record(&mut self, addr: SocketAddr, check: &LastCheck, is_down: bool) {
+    /// Records a health check, and judges the node if it has passed. `has_other_members` is whether its member list excludes it.
+    pub(crate) fn record(&mut self, addr: SocketAddr, check: &LastCheck, has_other_members: bool) {
         if check.good && check.term_id.is_none() {
             return self.forget(addr);
         }
         let node = self.nodes.entry(addr).or_default();
-        node.record(check, is_down);
+        node.record(check);
+        if has_other_members && node.standing == Standing::Served {
+            node.standing = Standing::Undecided;
+            node.served_since = None;
+        }
         let Some(term) = node.term else { return };
 
         let standing = match self.served_term() {
             Some(served) if served.id == term.id => Standing::Served,
             Some(served) if served.overlaps(&term) => Standing::Copy,
             Some(_) => return,
-            // A survivor without a quorum may have the only data.
-            None if self.is_copy(addr) && self.has_survivor() => return,
+            None if self.has_served_node() && self.belongs_to_copy(addr, term.id) => Standing::Copy,
+            None if has_other_members => Standing::Undecided,
             None => Standing::Served,
         };
-        if standing == Standing::Served && self.is_copy(addr) && !self.has_survivor() {
+        if standing == Standing::Served && self.is_copy(addr) && !self.has_served_node() {
             tracing::warn!(backend = %addr, "switching to a cluster with the same id and another history");
         }
 
@@ -126,10 +129,15 @@ impl Terms {
         healthy.min_by_key(|(since, _)| *since).map(|(_, term)| term)
     }
 
-    fn has_survivor(&self) -> bool {
-        self.nodes
-            .values()
-            .any(|node| node.standing == Standing::Served && !node.is_gone)
+    fn has_served_node(&self) -> bool {
+        self.nodes.values().any(|node| node.standing == Standing::Served)
+    }
+
+    /// Whether a node is a proven copy, or follows the leader of one. A served node that does so has been moved there on purpose.
+    fn belongs_to_copy(&self, addr: SocketAddr, term_id: u64) -> bool {
+        let copies = self.nodes.values().filter(|node| node.standing == Standing::Copy);
+        let mut terms = copies.filter_map(|node| node.term);
+        self.nodes[&addr].standing != Standing::Served && terms.any(|term| term.id == term_id)
     }
 }
 
@@ -140,7 +148,7 @@ mod tests {
     use super::*;
 
     /// The excluded nodes after a series of checks. `a1`: node a is ready in term 1. `a1!`: it has no quorum. `a?`: it is ready, and
-    /// reports no term. `a?!`: it is starting. `a-`: it is down, and does not respond.
+    /// reports no term. `a?!`: it is starting. `a-`: it is down, and does not respond. `a1*`: it lists other members. `ax`: it is no backend any more.
     fn copies_after(checks: &str) -> String {
         let addr = |name: u8| SocketAddr::from(([127, 0, 0, 1], u16::from(name)));
         let mut terms = Terms::default();
@@ -156,7 +164,12 @@ mod tests {
                 is_concurrent: false,
                 term_id: word[1..2].parse().ok(),
             };
-            terms.record(addr(word.as_bytes()[0]), &check, !check.good);
+            let node = addr(word.as_bytes()[0]);
+            if word.ends_with('x') {
+                terms.forget(node);
+            } else {
+                terms.record(node, &check, word.ends_with('*'));
+            }
         }
         (b'a'..=b'c')
             .filter(|name| terms.is_copy(addr(*name)))
@@ -168,6 +181,13 @@ mod tests {
     fn only_terms_that_serve_at_the_same_time_are_two_clusters() {
         for (what, checks, copies) in [
             ("a copy", "a1 b2 a1 b2", "b"),
+            ("a copy with other members", "a1 b2* a1 b2* a- b2*", "b"),
+            (
+                "other members during an outage",
+                "a1 a- b2* b2* a3 b2* a3 b2*",
+                "b",
+            ),
+            ("a restore with other members", "a1 a- b2* b2*", ""),
             ("a frozen leader", "a1 b1 b2 b2 b2", ""),
             ("an election between all checks", "a1 b2 a3 b4 a5 b6", ""),
             ("a deposed leader", "a1 b1 b2 a1! b2", ""),
@@ -181,15 +201,18 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_stays_excluded_until_it_joins_or_no_served_node_responds() {
+    fn a_copy_stays_excluded_until_it_joins_or_no_served_node_is_left() {
         for (what, checks, copies) in [
             ("a lost quorum", "a1! b2", "b"),
             ("a restart", "a?! b2 a3 b2", "b"),
             ("a restart of the copy", "b- a1! b4", "b"),
             ("the copy joins", "b- b1", ""),
             ("an earlier release replaces the copy", "b- b?", ""),
-            ("the served cluster stops", "a- b2", ""),
-            ("the replaced cluster returns", "a- b2 a3 b2 a3", "a"),
+            ("the served cluster pauses", "a- b2 b2 a1 b2 a1", "b"),
+            ("the copy grows during an outage", "a- c2 b2", "bc"),
+            ("the served node joins the copy", "a- a2 b2", ""),
+            ("the served node is removed", "ax b2", ""),
+            ("the replaced cluster returns", "ax b2 a3 b2 a3", "a"),
         ] {
             assert_eq!(copies_after(&format!("a1 b2 a1 b2 {checks}")), copies, "{what}");
         }

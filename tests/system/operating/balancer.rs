@@ -11,7 +11,7 @@ struct Balancer {
 }
 
 impl Balancer {
-    /// It has no user, so nodes with authentication tell it as little as possible.
+    /// The balancer has no user, so nodes with authentication tell it as little as possible.
     fn start(cluster: &Cluster, seeds: &str) -> Balancer {
         let port = free_ports(2);
         let arguments = [
@@ -70,7 +70,7 @@ fn twin_of(cluster: &Cluster) -> Cluster {
 }
 
 #[tokio::test]
-async fn a_copy_with_the_same_ids_gets_no_requests_until_the_served_cluster_stops() {
+async fn a_copy_with_the_same_ids_gets_no_requests_even_while_the_served_cluster_is_down() {
     let mut cluster = Launcher::new(1).flags(["--bcrypt-cost=4"]).start().await;
     enable_users(&cluster).await;
     let mut twin = twin_of(&cluster);
@@ -89,8 +89,11 @@ async fn a_copy_with_the_same_ids_gets_no_requests_until_the_served_cluster_stop
     }
 
     cluster.kill_all();
-    balancer.until(&twin, "up").await;
-    balancer.run("put a 2").await;
+    balancer.until(&cluster, "down").await;
+    cluster.start_all();
+    balancer.until(&cluster, "up").await;
+    assert_eq!(balancer.run("get a --user root:secret").await, "a\n1\n");
+    assert_eq!(balancer.until(&twin, "wrong cluster").await["requests"], 0);
 }
 
 #[tokio::test]
