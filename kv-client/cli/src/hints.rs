@@ -64,6 +64,9 @@ pub(crate) fn connection_hint(message: &str) -> Option<&'static str> {
             "the machine is down, its process hangs, or a firewall drops the packets: try another node in --endpoints",
         ),
     ];
+    if message.contains("this cluster is empty") {
+        return Some("the cluster waits because of its archive: see `status`");
+    }
     // A node that answers knows more than one that does not.
     if message.contains("no leader") || message.starts_with("no quorum") {
         return None;

@@ -69,8 +69,17 @@ async fn a_new_cluster_serves_once_it_can_read_its_archive() {
     world.break_archive();
     site.start(&format!("--archive={}", world.url("archive"))).await;
     site.warns("until it can read its archive").await;
-    let write = site.line("put a 1 --command-timeout 500ms");
-    assert!(!quorate().args(write.split(' ')).run().status.success());
+    let write = site.line("put a 1 --command-timeout 2s");
+    eventually("a refusal that names the cause", || async {
+        let refused = quorate().args(write.split(' ')).run();
+        assert!(!refused.status.success());
+        let error = refused.stderr_text();
+        error
+            .contains("make the archive readable")
+            .then_some(())
+            .ok_or(error)
+    })
+    .await;
 
     world.repair_archive();
     site.has_archived(site.write("a", 1).await).await;

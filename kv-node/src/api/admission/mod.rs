@@ -31,7 +31,7 @@ use super::{
     },
     web::event_source,
 };
-use crate::node::Node;
+use crate::node::{Node, archiver::empty_cluster};
 use starting::Obstacle;
 
 mod starting;
@@ -240,6 +240,11 @@ impl Admission {
         };
         let is_admitted = serves().await || (gets_leader().await && serves().await);
         if !is_admitted {
+            if client == Client::Quorate
+                && let Some(reason) = empty_cluster::failed_check(node).and_then(|check| check.failure)
+            {
+                return starting::refusal_with_reason(starting::no_leader(request.uri().path()), &reason);
+            }
             let obstacle = node
                 .leader_fault()
                 .map_or(Obstacle::Behind, |_| Obstacle::NoLeader);

@@ -59,16 +59,11 @@ pub(super) fn refusal(client: Client, path: &str, obstacle: Obstacle) -> Respons
     };
     match client {
         Client::EtcdGo => Status::from(ApiError::NoConnection).into_http(),
-        Client::Quorate => {
-            // Earlier releases would not know that a write with another error was not executed.
-            let mut status = Status::from(no_leader(path));
-            if obstacle == Obstacle::Behind {
-                let reason = MetadataValue::from_static(error.row().message);
-                status.metadata_mut().insert("quorate-reason", reason);
-            }
-            status.into_http()
+        // Earlier releases would not know that a write with another error was not executed.
+        Client::Quorate if obstacle == Obstacle::Behind => {
+            refusal_with_reason(no_leader(path), error.row().message)
         }
-        Client::Grpc => Status::from(error).into_http(),
+        Client::Quorate | Client::Grpc => Status::from(error).into_http(),
         Client::Http if gateway::is_path(path) => gateway::failure(&error.into()),
         Client::Http if obstacle == Obstacle::Starting => is_starting().into_response(),
         Client::Http => Problem::from(error).into_response(),
@@ -77,10 +72,18 @@ pub(super) fn refusal(client: Client, path: &str, obstacle: Obstacle) -> Respons
 
 /// Refuses the login of `quorate status --user` with the progress that `/v1/cluster` shows to everybody.
 pub(super) fn login_refusal(progress: &str) -> Response {
-    let mut status = Status::from(ApiError::from(ReadBarrierError::NoLeader));
+    refusal_with_reason(
+        ReadBarrierError::NoLeader.into(),
+        &format!("{STARTING}: {progress}"),
+    )
+}
+
+/// Refuses a call of our client with an error that every release retries, and adds the real reason.
+pub(super) fn refusal_with_reason(error: ApiError, reason: &str) -> Response {
+    let mut status = Status::from(error);
     // Clients ignore a header that is not printable ASCII.
-    let progress = progress.replace(|c: char| !c.is_ascii_graphic(), " ");
-    if let Ok(reason) = MetadataValue::try_from(format!("{STARTING}: {progress}")) {
+    let reason = reason.replace(|c: char| !c.is_ascii_graphic(), " ");
+    if let Ok(reason) = MetadataValue::try_from(reason) {
         status.metadata_mut().insert("quorate-reason", reason);
     }
     status.into_http()
@@ -88,7 +91,7 @@ pub(super) fn login_refusal(progress: &str) -> Response {
 
 /// The error of a node that knows no leader yet. At "no leader", etcd's client libraries end a watch for good, also if only the login before it
 /// fails, and tell their program that its leases are lost. But the other members may well have a leader.
-fn no_leader(path: &str) -> ApiError {
+pub(super) fn no_leader(path: &str) -> ApiError {
     match Method::of_path(path) {
         Some(Method::Authenticate) => ApiError::Login(ReadBarrierError::NoLeader),
         Some(Method::LeaseKeepAlive | Method::Watch) => ReadBarrierError::TimedOut.into(),
