@@ -219,10 +219,15 @@ impl Standby {
                 } else {
                     " from"
                 };
-                format!(
-                    "{}{from} {of}: at revision {revision},{behind} lag {}",
-                    self.state,
+                // A leader that has never caught up measures only the time since its election.
+                let lag = if self.error.is_some() && self.complete_unix_ms.is_none() {
+                    "unknown".to_owned()
+                } else {
                     duration(self.lag_ms)
+                };
+                format!(
+                    "{}{from} {of}: at revision {revision},{behind} lag {lag}",
+                    self.state
                 )
             }
         }

@@ -63,6 +63,7 @@ async fn a_standby_notices_a_rollback_that_was_compacted_in_its_absence() {
 
     west.start("").await;
     west.warns("another history").await;
+    assert!(west.run("status").contains("lag unknown"));
     assert_eq!(west.keys_at(last).await, kept);
 }
 

@@ -115,7 +115,8 @@ pub(crate) async fn found_static(
             Some(url) if replaces => format!(
                 "waiting for a majority of the restored members: {found} of {majority} found. The node at {url} belongs \
                  to another cluster: either it or this node has another backup, other members or another token. If most \
-                 members serve already, restore this node again"
+                 members serve already from the same backup, restore this node again. To repair one member of a running cluster, \
+                 do not restore it: let it join with an empty data directory"
             ),
             Some(url) => format!(
                 "the node at {url} belongs to another cluster: to join it, add this node (member add) and use \

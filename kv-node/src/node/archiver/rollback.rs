@@ -1,6 +1,6 @@
 //! What a primary does when its archive shows that its disks were rolled back.
 //!
-//! It normally begins a new lineage, so that the lost writes stay in the archive. But it may also have forgotten that another cluster has
+//! The primary normally begins a new lineage, so that the lost writes stay in the archive. But it may also have forgotten that another cluster has
 //! taken over, and must then stop its writes again.
 
 use kv_archive::{ArchiveError, Header, Timeline};

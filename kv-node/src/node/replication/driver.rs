@@ -344,7 +344,9 @@ impl Driver<'_> {
                     ..
                 }),
             ) => Err(why.as_str()),
-            Some(Event::Stalled) => Err("the source does not answer"),
+            Some(Event::Stalled) => {
+                Err("the source does not answer, or this cluster is slow to store its changes")
+            }
             _ => Ok(()),
         };
         self.failure.note("follow the source", failure);

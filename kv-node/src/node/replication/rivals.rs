@@ -98,7 +98,7 @@ impl Primary {
         let by_handover = self.epoch == other.epoch
             && (own.id, own.since) == (theirs.id, theirs.since)
             && own.promotions > theirs.promotions;
-        // It then begins a new lineage if its archive shows the rollback, but not the takeover.
+        // A rolled-back primary begins a new lineage if its archive shows the rollback, but not the takeover.
         let has_new_lineage = other.is_rolled_back && self.epoch >= other.epoch && own.id != theirs.id;
         by_force || by_handover || has_new_lineage
     }

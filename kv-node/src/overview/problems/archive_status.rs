@@ -113,8 +113,8 @@ fn of_standby(standby: &Standby) -> Option<(String, &'static str)> {
             "If this persists, run `quorate standby promote` on the other cluster; if that cluster is lost, run it here with --force.",
         )),
         (StandbyState::Fenced, _) => Some((
-            "Another cluster has taken over, so this one rejects writes.".to_owned(),
-            "To make it the standby, restart its members with --standby-of.",
+            "This cluster has handed over, so it rejects writes. It cannot see whether the other one has taken over.".to_owned(),
+            "If the other cluster accepts writes, restart these members with --standby-of to make them its standby. Otherwise run `quorate standby promote` there; if that cluster is lost, run it here with --force.",
         )),
         (StandbyState::Primary, Some(error)) => Some((format!("--standby-of: {error}"), "Make sure that clients write to only one of the clusters.")),
         (_, Some(error)) => Some((format!("This standby cannot follow its source: {error}"), "It keeps trying.")),

@@ -56,6 +56,9 @@ pub(super) fn find(case: &Case<'_>, copies: &Copies, held_back: &BTreeMap<&str, 
     findings.extend(settings::find(case, held_back));
     findings.extend(archive_status::find(case, copies));
     replicas::advise_scaling_up(case, &mut findings);
+    if summary::is_standby(case.cluster, copies) {
+        space::advise_standby(&mut findings);
+    }
     // The sort is stable, so causes stay before their effects.
     findings.sort_by_key(|finding| finding.problem.severity != "error");
     findings

@@ -215,7 +215,7 @@ impl Group<'_, '_> {
                 ),
                 match self.case.cluster.leader {
                     Some(_) => {
-                        "If its data directory still exists, start it with that. Otherwise the new node replaces it once it has caught up."
+                        "If its data directory still exists, start it with that. Otherwise a node with --join and an empty directory replaces it once it has caught up. With --initial-cluster, run `quorate member remove` and `quorate member add` first."
                     }
                     None => {
                         "The new node has no vote, and only a leader can admit it. If the data directory still exists, start the member with that."

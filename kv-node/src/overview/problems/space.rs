@@ -13,6 +13,8 @@ const FREE_BYTES_LOW: u64 = 2 * FREE_BYTES_MIN;
 /// A forecast reaches this many times as far as the growth was observed.
 const FORECAST_FACTOR: u64 = 12;
 
+const FREE_THE_DISK: &str = "Free space on that disk, or use a larger one; it then continues automatically.";
+
 pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
     let alarms = case.cluster.alarms.iter().filter(|alarm| alarm.kind == "NOSPACE");
     let mut findings: Vec<Finding> = alarms.map(|alarm| of_alarm(case, &alarm.member)).collect();
@@ -29,6 +31,22 @@ pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
     }
     findings.extend(of_history(case));
     findings
+}
+
+/// Replaces the remedies that a standby rejects: only its source can delete keys or discard revisions.
+pub(super) fn advise_standby(findings: &mut [Finding]) {
+    for finding in findings {
+        let fix = match finding.code {
+            Code::QuotaFull | Code::QuotaFillsUp => {
+                "Raise --quota-backend-bytes on all members: a standby needs at least the quota of its source."
+            }
+            Code::DiskFull => FREE_THE_DISK,
+            _ => continue,
+        };
+        if finding.problem.command.take().is_some() {
+            finding.problem.fix = fix.to_owned();
+        }
+    }
 }
 
 fn of_alarm(case: &Case<'_>, id: &str) -> Finding {
@@ -67,8 +85,7 @@ fn compact(node: &Node) -> String {
 fn full_disk(id: &str, name: &str, node: &Node, effect: &str) -> Finding {
     let left = size(node.free_bytes.unwrap_or(0));
     let text = format!("The disk of {name} is nearly full: {left} left. {effect}.");
-    let fix = "Free space on that disk, or use a larger one; it then continues automatically.";
-    let mut finding = Finding::warning(Code::DiskFull, text, fix)
+    let mut finding = Finding::warning(Code::DiskFull, text, FREE_THE_DISK)
         .culprits([id])
         .evidence([own_share(node)]);
     // History that is discarded is gone for good.

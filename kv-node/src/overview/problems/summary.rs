@@ -40,7 +40,7 @@ pub(in crate::overview) fn availability(
 }
 
 /// The leader reports nothing about a copy that `quorate migrate` makes, so the members' checks count as well.
-fn is_standby(cluster: &Cluster, copies: &Copies) -> bool {
+pub(super) fn is_standby(cluster: &Cluster, copies: &Copies) -> bool {
     let state = copies.standby.as_ref().and_then(Standby::state);
     let mut responding = cluster.members.iter().filter(|member| responds(member));
     state.is_some_and(|state| state != StandbyState::Primary) || responding.any(is_in_standby)

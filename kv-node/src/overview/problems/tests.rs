@@ -364,6 +364,22 @@ fn the_end_of_the_quota_is_announced() {
 }
 
 #[test]
+fn a_standby_is_not_told_to_compact() {
+    let mut scene = Scene::new(3);
+    scene.node(1).quota_bytes = 1000;
+    scene.node(1).db_used_bytes = 900;
+    let has_command = |scene: &Scene| {
+        let findings = scene.findings();
+        let quota = findings.iter().find(|it| it.code == Code::QuotaFillsUp);
+        quota.unwrap().problem.command.is_some()
+    };
+    assert!(has_command(&scene));
+
+    scene.node(1).failing = vec!["standby: it rejects writes".to_owned()];
+    assert!(!has_command(&scene));
+}
+
+#[test]
 fn the_headline_does_not_wait_for_the_space_alarm() {
     let headline = |used_bytes| {
         let mut scene = Scene::new(3);
