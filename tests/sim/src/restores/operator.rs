@@ -19,6 +19,8 @@ use crate::{
 /// How long the operator waits for a node that neither serves nor says why. It exceeds the time for which starting nodes wait for entries
 /// that are not committed, and that after which autopilot replaces a member that has returned with a new ID.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long the status may take to show a change, according to docs/operating/findings.md.
+const STATUS_DELAY: Duration = Duration::from_secs(2);
 /// The timeout of one attempt to change the members.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -108,6 +110,8 @@ impl World {
     /// Waits, after all machines have started, until it is clear which members serve. `None` if none does.
     pub(super) async fn settle(&self, has_intact_majority: bool) -> Checked<Option<Side>> {
         let began = Instant::now();
+        let mut serving = None;
+        let mut changed_at = began;
         loop {
             sleep(POLL).await;
             if began.elapsed() > DEADLINE {
@@ -118,8 +122,19 @@ impl World {
             if let Some(what) = pending.filter(|_| began.elapsed() > DEADLINE) {
                 return Err(what.to_owned());
             }
+
             let main = sides.into_iter().next();
-            let is_clear = self.is_clear(main.as_ref()) || began.elapsed() > SETTLE_TIMEOUT;
+            let membership = main.as_ref().map(|side| side.membership.clone());
+            if membership != serving {
+                serving = membership;
+                changed_at = Instant::now();
+            }
+
+            // The advice about a fork depends on which side serves.
+            let is_status_current =
+                self.forks.borrow().reported.is_empty() || changed_at.elapsed() >= STATUS_DELAY;
+            let is_clear =
+                (self.is_clear(main.as_ref()) && is_status_current) || began.elapsed() > SETTLE_TIMEOUT;
             if is_clear && pending.is_none() && self.forks.borrow().unreported().is_empty() {
                 return Ok(main);
             }
