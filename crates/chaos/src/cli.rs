@@ -11,7 +11,7 @@ use anyhow::{Context, bail, ensure};
 use futures::future::{BoxFuture, LocalBoxFuture};
 use kv_client::LoginArgs;
 use kv_process::{errln, outln};
-use quorate_checkers::history::{self, Record, Request};
+use quorate_checkers::history::{self, Record};
 use quorate_checkers::{Check, Fault as CheckedFault, Settings, Verdict};
 
 use crate::{
@@ -27,15 +27,13 @@ use crate::{
     sandbox,
     steadiness::Steadiness,
     visitors::{self, Figures, SiteHistory},
-    workload::{Load, Mix},
+    workload::{Load, Mix, OPERATIONS_DURING_FAULT_MIN, is_of_keys},
 };
 
 /// Exit code of an inconclusive run.
 const UNDECIDED: u8 = 2;
 /// Minimum number of answered operations per fault. A run with fewer is inconclusive.
 const OPERATIONS_PER_FAULT_MIN: u64 = 100;
-/// Minimum number of operations on keys that must start during each fault.
-const OPERATIONS_DURING_FAULT_MIN: usize = 30;
 /// Log entries between two purges during upgrades, so few that an empty node needs a snapshot.
 const UPGRADE_SNAPSHOT_COUNT: u64 = 200;
 /// Default duration of the fault `busy`, in seconds.
@@ -546,28 +544,5 @@ fn coverage(faults: &[Injected], history: &[Record], interrupted: bool) -> Check
         checked: faults.len() as u64,
         of: "faults".to_owned(),
         verdict,
-    }
-}
-
-/// Whether this is an operation of the clients that keep up the load. The clients of locks and leases have their
-/// own pace, and watches last as long as the run.
-fn is_of_keys(request: &Request) -> bool {
-    match request {
-        Request::Put { lease, .. } => lease.is_none(),
-        Request::Read { .. }
-        | Request::Delete { .. }
-        | Request::CompareAndSet { .. }
-        | Request::SetAdd { .. }
-        | Request::SetRead { .. } => true,
-        Request::Txn(_)
-        | Request::Watch { .. }
-        | Request::LockAcquire { .. }
-        | Request::LockRelease { .. }
-        | Request::LeaseGrant { .. }
-        | Request::LeaseKeepAlive { .. }
-        | Request::LeaseTimeToLive { .. }
-        | Request::LeaseRevoke { .. }
-        | Request::Hash { .. }
-        | Request::Compact { .. } => false,
     }
 }

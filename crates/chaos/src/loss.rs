@@ -10,11 +10,13 @@ use crate::{
     cluster::Cluster,
     fault::{Fault, FaultKind, Injected},
     finding::finding,
-    workload::{self, Recorder, Workload},
+    workload::{self, OPERATIONS_DURING_FAULT_MIN, Recorder, Workload},
 };
 
 /// Load on a healthy archive before the loss.
 const HEALTHY_FOR: Duration = Duration::from_secs(2);
+/// How often that time is repeated on a slow machine. If the load is still too low, the run is inconclusive.
+const LOAD_ROUNDS_MAX: usize = 15;
 
 /// The result of destroying and restoring the cluster.
 #[derive(Debug, Clone, Copy)]
@@ -36,7 +38,7 @@ pub(crate) async fn lose(
     cluster.undo_all()?;
     cluster.archive_is_healthy().await?;
     let start_ns = recorder.now_ns();
-    tokio::time::sleep(HEALTHY_FOR).await;
+    wait_for_load(recorder, start_ns).await;
     let fault = Fault {
         what: FaultKind::LoseCluster,
         hold_ms: 0,
@@ -58,6 +60,16 @@ pub(crate) async fn lose(
         diagnosis: Vec::new(),
     });
     Ok(Loss { at_ns, revision })
+}
+
+/// Lets the clients run until they have done enough for a conclusive result, because they stop with the cluster.
+async fn wait_for_load(recorder: &Recorder, start_ns: u64) {
+    for _ in 0..LOAD_ROUNDS_MAX {
+        tokio::time::sleep(HEALTHY_FOR).await;
+        if recorder.key_operations_since(start_ns) >= OPERATIONS_DURING_FAULT_MIN {
+            return;
+        }
+    }
 }
 
 impl Loss {

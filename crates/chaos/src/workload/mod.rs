@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::cluster::{Endpoint, config};
-pub(crate) use recorder::{Counts, Recorder};
+pub(crate) use recorder::{Counts, OPERATIONS_DURING_FAULT_MIN, Recorder, is_of_keys};
 pub(crate) use undo::put_and_undo;
 
 /// Request timeout of a client. It is short so that clients of a stopped node recover quickly.

@@ -9,6 +9,32 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use quorate_checkers::history::{Outcome, Record, Request};
 
+/// Minimum number of operations on keys that must start during each fault.
+pub(crate) const OPERATIONS_DURING_FAULT_MIN: usize = 30;
+
+/// Whether this is an operation of the clients that keep up the load. The clients of locks and leases have their
+/// own pace, and watches last as long as the run.
+pub(crate) fn is_of_keys(request: &Request) -> bool {
+    match request {
+        Request::Put { lease, .. } => lease.is_none(),
+        Request::Read { .. }
+        | Request::Delete { .. }
+        | Request::CompareAndSet { .. }
+        | Request::SetAdd { .. }
+        | Request::SetRead { .. } => true,
+        Request::Txn(_)
+        | Request::Watch { .. }
+        | Request::LockAcquire { .. }
+        | Request::LockRelease { .. }
+        | Request::LeaseGrant { .. }
+        | Request::LeaseKeepAlive { .. }
+        | Request::LeaseTimeToLive { .. }
+        | Request::LeaseRevoke { .. }
+        | Request::Hash { .. }
+        | Request::Compact { .. } => false,
+    }
+}
+
 /// The number of operations by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
 pub(crate) struct Counts {
@@ -117,6 +143,13 @@ impl Recorder {
     pub(crate) fn successes(&self) -> u64 {
         let records = self.shared.records.lock();
         records.iter().filter(|record| record.answer().is_some()).count() as u64
+    }
+
+    /// The number of finished operations on keys that started at or after a time.
+    pub(crate) fn key_operations_since(&self, start_ns: u64) -> usize {
+        let records = self.shared.records.lock();
+        let recent = records.iter().filter(|record| record.start_ns >= start_ns);
+        recent.filter(|record| is_of_keys(&record.request)).count()
     }
 
     /// All records, sorted by start time.
