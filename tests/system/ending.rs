@@ -5,7 +5,7 @@ use std::fs::File;
 use std::process::Stdio;
 use std::time::Duration;
 
-use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
@@ -137,8 +137,11 @@ async fn servers_keep_running_when_their_log_cannot_be_written() {
 }
 
 /// Without file descriptors the store cannot write. The node must exit, so that it is restarted.
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_store_takes_no_more_ends_with_an_error() {
+    use rustix::process::{Resource, Rlimit, prlimit};
+
     let mut system = System::start(1).await;
     // This connection is made while the node can still accept one.
     let http = reqwest::Client::builder().no_proxy().build().unwrap();

@@ -170,15 +170,14 @@ mod tests {
         sync::atomic::{AtomicU64, Ordering},
     };
 
-    use rustix::fs::{CWD, FileType, Mode, mknodat};
-
     use super::*;
 
     #[test]
     fn a_reader_that_hangs_costs_lines_and_no_time() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("pipe");
-        mknodat(CWD, &path, FileType::Fifo, Mode::RWXU, 0).unwrap();
+        let made = std::process::Command::new("mkfifo").arg(&path).status();
+        assert!(made.unwrap().success());
         let opening = std::thread::spawn({
             let path = path.clone();
             move || File::open(path).unwrap()

@@ -14,6 +14,7 @@ use std::{
 
 use rustix::{
     fs::{AtFlags, Dir, FileType, Gid, Mode, OFlags, Uid, chmod, chownat, openat, statat},
+    io::Errno,
     process::{geteuid, umask},
 };
 
@@ -69,10 +70,9 @@ pub fn create(path: &Path) -> io::Result<File> {
 
 /// Whether a file system has refused to change a file's mode or times. Mounts with a fixed owner, such as SMB shares, always do.
 fn is_refused(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported
-    )
+    let kinds = [io::ErrorKind::PermissionDenied, io::ErrorKind::Unsupported];
+    // On macOS, `ENOTSUP` is not the same number as `EOPNOTSUPP`, which is what `Unsupported` stands for.
+    kinds.contains(&error.kind()) || Errno::from_io_error(error) == Some(Errno::NOTSUP)
 }
 
 /// The result of changing a file's mode or times, for a caller that can continue if the mount does not allow that.

@@ -72,6 +72,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs the address 127.0.0.2")]
     async fn every_address_is_bound_and_a_taken_one_is_an_error() {
         let [first, second] = ["127.0.0.1:0", "127.0.0.2:0"].map(|text| text.parse().unwrap());
         let listeners = bind_local([first, second].into()).unwrap();

@@ -18,6 +18,8 @@ use crate::format::PAGE_BYTES;
 use crate::incidents::noted;
 use crate::waiting::{read_cached, waiting};
 
+/// The errors of a file system that lacks an operation. The first two are equal on Linux, but not on macOS.
+const UNSUPPORTED: [Errno; 3] = [Errno::OPNOTSUPP, Errno::NOTSUP, Errno::NOSYS];
 /// How much of a removed file is freed at once, and the pause after it. With the mount option `discard`, the
 /// disk is notified of every free block and does nothing else meanwhile: for 50 to 100 ms after a segment of 64
 /// MiB.
@@ -241,7 +243,7 @@ impl DiskFile for RealFile {
                 Err(Errno::INTR) => {}
                 // If the file system cannot allocate space, the file is sparse, and only a write notices a full
                 // disk.
-                Err(Errno::OPNOTSUPP | Errno::NOSYS) => break self.file.set_len(size),
+                Err(error) if UNSUPPORTED.contains(&error) => break self.file.set_len(size),
                 done => break done.map_err(io::Error::from),
             }
         };

@@ -159,7 +159,9 @@ async fn metrics_count_requests() {
     };
     assert!(value("etcd_disk_wal_fsync_duration_seconds_count") >= 1.0);
     assert!(value("etcd_disk_wal_fsync_duration_seconds_bucket{le=\"8.192\"}") >= 1.0);
-    assert!(value("process_resident_memory_bytes") > 1e6 && value("process_open_fds") > 3.0);
+    if cfg!(target_os = "linux") {
+        assert!(value("process_resident_memory_bytes") > 1e6 && value("process_open_fds") > 3.0);
+    }
     assert!(value("etcd_server_proposals_committed_total") >= value("etcd_server_proposals_applied_total"));
     assert!(value("etcd_mvcc_db_total_size_in_bytes") > 0.0);
     for name in [

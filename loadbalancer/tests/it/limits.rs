@@ -39,6 +39,7 @@ async fn gated(path: &'static str) -> (TestBackend, Arc<Semaphore>) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs the address 127.0.0.2")]
 async fn requests_over_the_limit_are_rejected_and_some_are_left_for_others() {
     let (node, gate) = gated("/etcdserverpb.KV/Put").await;
     let mut config = config();

@@ -181,6 +181,11 @@ async fn accept(listener: TcpListener, handler: Handler, stop: CancellationToken
 /// A loopback address that no other running test uses. On 127.0.0.1, a server of another test could take over
 /// the port of a killed backend. Each test has its own thread, and Linux gives no two threads or processes the same ID.
 fn unique_loopback() -> Ipv4Addr {
+    // Other systems configure only one loopback address.
+    if !cfg!(target_os = "linux") {
+        return Ipv4Addr::LOCALHOST;
+    }
+
     let thread = std::fs::read_link("/proc/thread-self").unwrap();
     let id: u32 = thread.file_name().unwrap().to_str().unwrap().parse().unwrap();
     let [_, high, middle, low] = id.to_be_bytes();

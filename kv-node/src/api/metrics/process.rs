@@ -116,6 +116,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
     fn this_process_has_memory_and_descriptors() {
         let status = fs::read_to_string("/proc/self/status").unwrap();
         assert!(kib_field(&status, "VmRSS:").unwrap() > 100_000.0);
