@@ -1,6 +1,30 @@
-//! Exports this program's `getrandom`, so that it replaces the C library's function even if that is looked up by name.
+//! Exports this program's `getrandom`, and generates a test for each plan in `regressions`.
 
-fn main() {
-    println!("cargo::rerun-if-changed=build.rs");
-    println!("cargo::rustc-link-arg-bins=-Wl,--export-dynamic-symbol=getrandom");
+use std::path::Path;
+use std::{env, fs, io};
+
+fn main() -> io::Result<()> {
+    // The function must replace that of the C library even if it is looked up by name. Apple's linker lacks the option.
+    if env::var("CARGO_CFG_TARGET_OS").is_ok_and(|system| system == "linux") {
+        println!("cargo::rustc-link-arg-bins=-Wl,--export-dynamic-symbol=getrandom");
+    }
+
+    println!("cargo::rerun-if-changed=regressions");
+    let out_dir = env::var_os("OUT_DIR").expect("cargo sets OUT_DIR");
+    fs::write(Path::new(&out_dir).join("regressions.rs"), regression_tests()?)
+}
+
+fn regression_tests() -> io::Result<String> {
+    let mut tests = Vec::new();
+    for entry in fs::read_dir("regressions")? {
+        let file = entry?.file_name().to_string_lossy().into_owned();
+        if let Some(stem) = file.strip_suffix(".json") {
+            let name = stem.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
+            tests.push(format!("#[test] fn plan_{name}() {{ replay({file:?}); }}\n"));
+        }
+    }
+    assert!(!tests.is_empty(), "there are no plans in `regressions`");
+
+    tests.sort();
+    Ok(tests.concat())
 }

@@ -1,5 +1,6 @@
 //! Short runs of the simulation, through its command line.
 
+mod regressions;
 mod restores;
 mod simulate;
 mod sites;
@@ -47,7 +48,7 @@ fn the_same_seed_gives_the_same_trace() {
     assert_ne!(run(1, 5).trace, run(2, 5).trace);
 }
 
-/// For `scripts/test quick`.
+/// For `scripts/test slow`.
 #[test]
 fn a_few_seeds_hold() {
     hold(20..23);
@@ -132,16 +133,4 @@ fn a_healthy_majority_serves_while_faults_last() {
         let outcome = run_with(seed, 0, &["--outage"]);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
     }
-}
-
-#[test]
-fn what_once_failed_holds() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/regressions");
-    let output = simulation()
-        .args(["replay", folder])
-        .output()
-        .expect("the simulation starts");
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{said}");
-    assert!(!said.starts_with("0 plans"), "{said}");
 }
