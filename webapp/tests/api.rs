@@ -1,10 +1,8 @@
 //! The JSON API over a real listener, with a working store.
 
-mod common;
-
+use crate::common::store::Store;
+use crate::common::{Web, header, read, read_json};
 use chrono::TimeDelta;
-use common::store::Store;
-use common::{Web, header, read, read_json};
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -108,7 +106,7 @@ async fn of_many_at_once_exactly_one_wins() {
     let answers = tasks.join_all().await;
     let (won, lost): (Vec<_>, Vec<_>) = answers
         .into_iter()
-        .partition(|(status, _)| common::created(*status));
+        .partition(|(status, _)| crate::common::created(*status));
     assert_eq!(won.len(), 1);
     assert_eq!(lost.len(), 39);
     for (status, answer) in lost {

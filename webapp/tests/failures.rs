@@ -1,9 +1,7 @@
 //! Failures of the store (no quorum, lost responses, no space), and the limits of the server.
 
-mod common;
-
-use common::store::{Fault, Store};
-use common::{Web, header, read, read_json, skipping_timeouts};
+use crate::common::store::{Fault, Store};
+use crate::common::{Web, header, read, read_json, skipping_timeouts};
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::sync::Arc;

@@ -1,10 +1,8 @@
 //! The pages over a real listener, used without JavaScript.
 
-mod common;
-
+use crate::common::store::Store;
+use crate::common::{Web, header, read};
 use chrono::TimeDelta;
-use common::store::Store;
-use common::{Web, header, read};
 use reqwest::Method;
 
 async fn start() -> (Store, Web) {
@@ -355,7 +353,8 @@ async fn pages_are_full_in_both_directions_however_many_names_are_deleted() {
 async fn the_console_is_at_the_host_that_the_browser_visits() {
     let (_store, web) = start().await;
     let (_, page) = web.page("/").await;
-    let console = link(&page, "view their status").unwrap();
+    let console = link(&page, "Console").unwrap();
+    assert_eq!(link(&page, "view their status").unwrap(), console);
     let request = web
         .request(Method::GET, &console)
         .header("host", "names.example:8080");

@@ -1,11 +1,6 @@
 //! Shared by the HTTP tests: a scripted store, a manual clock, and a running app.
 
-#![allow(
-    dead_code,
-    unreachable_pub,
-    missing_docs,
-    reason = "each test file uses only a part"
-)]
+#![allow(unreachable_pub, reason = "a test program exports nothing")]
 
 pub mod store;
 
