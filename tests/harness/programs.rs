@@ -1,39 +1,38 @@
 //! The programs of other packages, for tests: cargo builds only the programs of the package that is tested.
 
+use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Mutex;
 
-/// The program with this name, next to `program`, which cargo has built for the test. Builds it first if it is missing.
+/// Returns the program `name` in the directory of `program`, which cargo has built for the test.
+///
+/// A file that is already there may be stale, so cargo is asked to build it. That is not necessary under
+/// `scripts/test`, which has just built the whole workspace.
 pub(crate) fn beside(program: &Path, name: &str) -> PathBuf {
-    static BUILDING: Mutex<()> = Mutex::new(());
-    // One build is enough for tests that start at the same time.
-    let _building = BUILDING.lock();
-    let wanted = program.with_file_name(name);
-    if wanted.exists() {
-        return wanted;
+    if env::var_os("QUORATE_PROGRAMS_BUILT").is_none() {
+        build(name, program.parent().expect("a program is in a directory"));
     }
-    let folder = program.parent().expect("a program is in a folder");
-    let target = folder.parent().expect("a profile is in the folder target");
-    let profile = match folder.file_name().and_then(|name| name.to_str()) {
+    program.with_file_name(name)
+}
+
+fn build(name: &str, profile_dir: &Path) {
+    let target_dir = profile_dir
+        .parent()
+        .expect("a profile is in the target directory");
+    let profile = match profile_dir.file_name().and_then(|name| name.to_str()) {
         Some("debug") => "dev",
         Some(name) => name,
-        None => panic!("{} is not the folder of a profile", folder.display()),
+        None => panic!("{} is not the directory of a profile", profile_dir.display()),
     };
-    // Unlike `eprintln!`, this is also shown while the test is running.
-    kv_process::errln!("building {name} for this test, which takes minutes");
-    let package = match name {
-        "quorate" => name.to_owned(),
-        example => format!("example-{example}"),
-    };
-    let built = Command::new(env!("CARGO"))
-        .args(["build", "-p", &package, "--profile", profile])
-        .arg("--target-dir")
-        .arg(target)
+
+    // scripts/build explains the example.
+    let status = Command::new(env!("CARGO"))
+        .args(["build", "--workspace", "--bin", name, "--example", "static_page"])
+        .args(["--profile", profile, "--target-dir"])
+        .arg(target_dir)
         .status();
     assert!(
-        built.as_ref().is_ok_and(|status| status.success()),
-        "cannot build {name}: {built:?}"
+        status.as_ref().is_ok_and(|status| status.success()),
+        "cannot build {name}: {status:?}"
     );
-    wanted
 }
