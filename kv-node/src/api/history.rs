@@ -39,6 +39,8 @@ const AHEAD_MS_MAX: u64 = 60_000;
 pub(super) struct Request {
     pub(super) key: Bytes,
     pub(super) range_end: Bytes,
+    /// Keys with this prefix are neither listed nor counted.
+    pub(super) exclude: Option<Bytes>,
     pub(super) revisions: RangeInclusive<i64>,
     /// Number of revisions, and of keys for each.
     pub(super) limit: usize,
@@ -102,7 +104,11 @@ fn newest(store: &Store, request: &Request, current: i64, limit: usize) -> BTree
     let mut found: BTreeMap<i64, Writes> = BTreeMap::new();
     let mut oldest = *request.revisions.start();
     let mut visit = |key: &[u8], write: KeyWrite| {
-        if write.at.main < oldest {
+        let is_excluded = request
+            .exclude
+            .as_ref()
+            .is_some_and(|prefix| key.starts_with(prefix));
+        if is_excluded || write.at.main < oldest {
             return false;
         }
         found

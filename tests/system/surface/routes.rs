@@ -44,6 +44,7 @@ pub(super) const REST: Requests = &[
     // With a proxy, an author has both addresses.
     "PUT /v1/kv/b/c 3\nX-Forwarded-For: 192.0.2.1",
     "GET /v1/history?prefix=&since=1h&until=0s&limit=1",
+    "GET /v1/history?prefix=&exclude=c/&limit=1",
     "GET /v1/revision",
     "GET /v1/revision?at=0s",
     "GET /v1/kv/b/c?rev=0s",

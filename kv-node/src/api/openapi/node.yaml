@@ -266,6 +266,10 @@ paths:
           in: query
           description: All keys that begin with these bytes.
           schema: {type: string}
+        - name: exclude
+          in: query
+          description: Leave out the keys that begin with these bytes.
+          schema: {type: string, minLength: 1}
         - name: since
           in: query
           description: Only this revision and later ones, or only those after this time.

@@ -41,6 +41,7 @@ async fn page(session: &Session, head: &Parts) -> Result<Response, Problem> {
     let known = &[
         "key",
         "prefix",
+        "exclude",
         "since",
         "until",
         "limit",
@@ -71,6 +72,7 @@ async fn page(session: &Session, head: &Parts) -> Result<Response, Problem> {
     let request = history::Request {
         key: keys.key.clone(),
         range_end: keys.range_end.clone(),
+        exclude: query.exclude.clone(),
         revisions: first..=query.rev.unwrap_or(i64::MAX),
         limit: query.limit(),
         keys: query.keys.unwrap_or(KEYS_DEFAULT),

@@ -39,6 +39,8 @@ pub(super) struct Query {
     pub(super) decode: bool,
     /// `prefix`: any bytes.
     pub(super) prefix: Option<Bytes>,
+    /// `exclude`, not empty: the prefix of keys that a history leaves out.
+    pub(super) exclude: Option<Bytes>,
     /// `limit`, 1 to [`LIMIT_MAX`].
     limit: Option<usize>,
     /// `cursor`, as text.
@@ -117,6 +119,8 @@ impl Query {
             "decode" => self.decode = flag(name, text()?)?,
             "prev" => self.prev = flag(name, text()?)?,
             "prefix" => self.prefix = Some(value.into()),
+            "exclude" if value.is_empty() => return Err(bad("exclude must not be empty".into())),
+            "exclude" => self.exclude = Some(value.into()),
             "limit" => self.limit = Some(number(name, text()?, 1, LIMIT_MAX)?),
             "cursor" => self.cursor = Some(text()?.to_owned()),
             "keys_only" => self.keys_only = flag(name, text()?)?,
