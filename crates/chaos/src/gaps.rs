@@ -7,8 +7,13 @@ use parking_lot::Mutex;
 use quorate_checkers::history::{Op, Record, Reply, Request};
 use serde::Serialize;
 
-/// The shortest gap that counts as a pause: longer than chance gaps in the demo's load, and shorter than an election.
-const PAUSE_MIN: Duration = Duration::from_millis(300);
+/// The shortest gap that counts as a pause. The demo's lock holders write about every 100 ms, and replacing
+/// a killed leader takes about 200 ms.
+const PAUSE_MIN: Duration = Duration::from_millis(150);
+/// A pause that still lasts is reported from this length on, so that a busy machine causes no flicker.
+const LASTING_MIN: Duration = Duration::from_millis(300);
+/// For this time, a shorter pause does not replace the latest one, which the console may not have seen yet.
+const KEPT_FOR: Duration = Duration::from_millis(1500);
 
 /// A time without an acknowledged write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -44,14 +49,21 @@ struct PauseState {
     latest: Option<Instant>,
     /// The latest pause that has ended.
     pause: Option<Pause>,
+    pause_ended: Option<Instant>,
 }
 
 impl PauseState {
-    /// The time since the latest write, if it is long enough for a pause.
-    fn silence(&self, now: Instant) -> Option<Duration> {
+    /// The time since the latest write, if it is at least `min`.
+    fn silence(&self, now: Instant, min: Duration) -> Option<Duration> {
         // Clients may arrive here in another order than that of their times. The difference is then zero.
         let since = now.saturating_duration_since(self.latest?);
-        (since >= PAUSE_MIN).then_some(since)
+        (since >= min).then_some(since)
+    }
+
+    /// Whether a pause of more than this length has just ended.
+    fn follows_longer_pause(&self, now: Instant, length: Duration) -> bool {
+        let is_recent = self.pause_ended.is_some_and(|ended| now < ended + KEPT_FOR);
+        is_recent && self.pause.is_some_and(|pause| pause.ms > whole_ms(length))
     }
 }
 
@@ -66,7 +78,10 @@ impl PauseDetector {
     /// Notes a write that was acknowledged at this time.
     pub(crate) fn note_write(&self, now: Instant) {
         let mut state = self.0.lock();
-        if let Some(since) = state.silence(now) {
+        if let Some(since) = state.silence(now, PAUSE_MIN)
+            && !state.follows_longer_pause(now, since)
+        {
+            state.pause_ended = Some(now);
             let ended_at = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             state.pause = Some(Pause {
                 ms: whole_ms(since),
@@ -79,7 +94,7 @@ impl PauseDetector {
     /// The pause that lasts at this time, or else the latest one.
     pub(crate) fn pause(&self, now: Instant) -> Option<Pause> {
         let state = self.0.lock();
-        let lasting = state.silence(now).map(|since| Pause {
+        let lasting = state.silence(now, LASTING_MIN).map(|since| Pause {
             ms: whole_ms(since),
             ended_at_unix_ms: None,
         });
@@ -201,7 +216,7 @@ mod tests {
             pauses.pause(at(at_ms)).map(|pause| pause.ms)
         };
         assert_eq!(pauses.pause(at(900)), None, "nothing was written yet");
-        assert_eq!(pause_after(1_000), None, "the first write");
+        assert_eq!(pause_after(1_100), None, "the first write");
         assert_eq!(pause_after(1_200), None);
         assert_eq!(pause_after(1_700), Some(500));
         assert_eq!(
@@ -214,6 +229,17 @@ mod tests {
         assert_eq!((lasting.ms, lasting.ended_at_unix_ms), (12_000, None));
         assert_eq!(pause_after(14_800), Some(13_000));
         assert!(pauses.pause(at(14_900)).unwrap().ended_at_unix_ms.is_some());
+    }
+
+    #[test]
+    fn a_quick_election_is_a_pause_and_a_shorter_gap_does_not_hide_it() {
+        let pauses = PauseDetector::default();
+        let began = Instant::now();
+        for (at_ms, expected) in [(0, None), (210, Some(210)), (370, Some(210))] {
+            let now = began + Duration::from_millis(at_ms);
+            pauses.note_write(now);
+            assert_eq!(pauses.pause(now).map(|pause| pause.ms), expected);
+        }
     }
 
     #[test]
