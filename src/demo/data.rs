@@ -41,8 +41,7 @@ impl DataDir {
     ///
     /// Fails if it is not writable, in use by another demo, or contains data with other settings.
     pub(crate) fn open(path: &Path, shape: Shape) -> anyhow::Result<DataDir> {
-        private::create_dir(path)
-            .with_context(|| format!("cannot create data directory {}", path.display()))?;
+        private::create_dir(path).with_context(|| unwritable(path))?;
         let path = path
             .canonicalize()
             .with_context(|| format!("cannot find {}", path.display()))?;
@@ -65,7 +64,12 @@ impl DataDir {
         let place = std::env::temp_dir();
         // In a container, the process ID is the same at every start, and a killed demo leaves its directory behind.
         let path = place.join(format!("quorate-demo-{:08x}", rand::random::<u32>()));
-        fs::create_dir(&path).with_context(|| format!("cannot create {}", path.display()))?;
+        fs::create_dir(&path).with_context(|| {
+            format!(
+                "cannot create {} (set TMPDIR, or use --data-dir instead of --ephemeral)",
+                path.display()
+            )
+        })?;
         let lock = lock(&path)?;
         DataDir {
             path,
@@ -120,7 +124,7 @@ impl DataDir {
 
     fn with_logs(self) -> anyhow::Result<DataDir> {
         let logs = self.path.join("logs");
-        fs::create_dir_all(&logs).with_context(|| format!("cannot create {}", logs.display()))?;
+        fs::create_dir_all(&logs).with_context(|| unwritable(&logs))?;
         Ok(self)
     }
 }
@@ -144,6 +148,13 @@ fn is_own(name: &str) -> bool {
     name.starts_with("demo.") || name == "logs" || name == "archive" || is_node(name)
 }
 
+fn unwritable(path: &Path) -> String {
+    format!(
+        "cannot write to {} (choose another directory with --data-dir)",
+        path.display()
+    )
+}
+
 fn lock(path: &Path) -> anyhow::Result<File> {
     let lock_path = path.join("demo.lock");
     let file = File::options()
@@ -151,7 +162,7 @@ fn lock(path: &Path) -> anyhow::Result<File> {
         .truncate(false)
         .write(true)
         .open(&lock_path)
-        .with_context(|| format!("data directory {} is not writable", path.display()))?;
+        .with_context(|| unwritable(path))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => {
@@ -172,7 +183,7 @@ fn check_shape(path: &Path, shape: Shape) -> anyhow::Result<()> {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let text = serde_json::to_string(&shape).context("cannot encode demo.json")?;
-            return fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()));
+            return fs::write(&file, text).with_context(|| unwritable(&file));
         }
         Err(error) => return Err(error).with_context(|| format!("cannot read {}", file.display())),
     };
@@ -243,6 +254,22 @@ mod tests {
         assert!(other.contains("omit --base-port"), "{other}");
         let other = refusal(dir.path(), Shape { tls: true, ..THREE });
         assert!(other.contains("omit --tls"), "{other}");
+    }
+
+    #[test]
+    fn an_unwritable_directory_names_the_flag() {
+        // Permissions would not stop root, so other files are in the way.
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("file"), "").unwrap();
+        fs::create_dir(dir.path().join("demo.lock")).unwrap();
+
+        for path in [dir.path(), &dir.path().join("file/data")] {
+            let text = refusal(path, THREE);
+            assert!(
+                text.contains("cannot write") && text.contains("--data-dir"),
+                "{text}"
+            );
+        }
     }
 
     #[test]
