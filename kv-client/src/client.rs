@@ -53,6 +53,16 @@ pub fn connect_with(client: &Client, connect: impl Fn(&str) -> kv_tls::AnyStream
     assert!(replaced.is_ok(), "a client has one way to connect");
 }
 
+/// Makes nodes record this IP address as the author of what a client and its clones write.
+///
+/// # Panics
+/// If an address was set before, or this one is not a valid header value.
+pub fn forward_for(client: &Client, address: &'static str) {
+    let header = HeaderValue::from_static(address);
+    let set = client.inner.dialer.forwarded_for.set(header);
+    assert!(set.is_ok(), "a client has one address");
+}
+
 /// Like [`Client::new`], with further settings.
 ///
 /// # Errors

@@ -54,6 +54,8 @@ pub struct Dialer {
     options: Arc<Options>,
     /// Replaces the network in a simulation.
     pub(crate) connector: Arc<OnceLock<Connector>>,
+    /// The value of `X-Forwarded-For` in every request.
+    pub(crate) forwarded_for: Arc<OnceLock<HeaderValue>>,
 }
 
 impl std::fmt::Debug for Dialer {
@@ -79,6 +81,7 @@ impl Dialer {
             tls_unless_said,
             options: Arc::default(),
             connector: Arc::default(),
+            forwarded_for: Arc::default(),
         })
     }
 
@@ -271,6 +274,7 @@ impl Connection {
             sender,
             origin: self.endpoint.origin.clone(),
             token: self.dialer.options.token.clone(),
+            forwarded_for: self.dialer.forwarded_for.get().cloned(),
             options: Arc::clone(&self.dialer.options),
             login: Arc::clone(&self.login),
         }
@@ -285,6 +289,7 @@ pub struct Channel {
     pub origin: Uri,
     /// The authentication token, sent with every request.
     token: Option<HeaderValue>,
+    forwarded_for: Option<HeaderValue>,
     pub(crate) options: Arc<Options>,
     /// Held while logging in at this server, so that concurrent requests wait for the same token. One that does not respond
     /// must not keep requests from logging in at another one.
@@ -311,6 +316,9 @@ impl Channel {
     ) -> impl Future<Output = Result<Response<Incoming>, SendError>> + Send + use<> {
         if let Some(token) = &self.token {
             request.headers_mut().insert(TOKEN, token.clone());
+        }
+        if let Some(address) = &self.forwarded_for {
+            request.headers_mut().insert("x-forwarded-for", address.clone());
         }
         let hint = match self.origin.scheme_str() {
             Some("https") => "",

@@ -70,7 +70,7 @@ pub mod internals {
         auth::Auth,
         autopilot::{ClusterReport, cluster_report, document},
         classify::{Failure, Kind},
-        client::{client_of_node, client_with, connect_with, has_endpoint, without_login},
+        client::{client_of_node, client_with, connect_with, forward_for, has_endpoint, without_login},
         connection::{Channel, Connection, DialError, Dialer, SendError},
         downgrade::{Downgrade, status_with_downgrade},
         endpoint::Endpoint,

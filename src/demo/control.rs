@@ -27,7 +27,8 @@ use futures::stream;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use kv_node::FaultSettings;
 use parking_lot::Mutex;
-use quorate_chaos::proof::{Proof, clean_up, prove};
+use quorate_chaos::internals::{Disturbance, prove};
+use quorate_chaos::proof::{Proof, clean_up};
 use serde::Serialize;
 use tokio::sync::{Notify, mpsc, watch};
 use webapp::Server;
@@ -66,6 +67,7 @@ struct ControlInner {
     /// What was done to the nodes, the newest last.
     timeline: Mutex<VecDeque<Done>>,
     proof: watch::Sender<Proof>,
+    disturbed: watch::Sender<Option<Disturbance>>,
     newcomers: mpsc::Sender<()>,
     changed: Notify,
 }
@@ -107,6 +109,8 @@ struct Report {
     form: Option<String>,
     faults: u64,
     timeline: VecDeque<Done>,
+    /// Why the checker last skipped a round, as a sentence.
+    disturbed: Option<String>,
     #[serde(flatten)]
     proof: Proof,
 }
@@ -144,6 +148,7 @@ impl Control {
             faults: AtomicU64::new(0),
             timeline: Mutex::default(),
             proof: watch::Sender::new(Proof::default()),
+            disturbed: watch::Sender::new(None),
             newcomers,
             changed: Notify::new(),
         }));
@@ -219,9 +224,10 @@ impl Control {
                     };
                 }
             };
+            let proving = prove(self.0.clients.subscribe(), &self.0.proof, &self.0.disturbed);
             tokio::select! {
                 // Only fails if a client cannot be created. The next attempt follows.
-                _ = prove(self.0.clients.subscribe(), &self.0.proof) => tokio::time::sleep(INTERVAL).await,
+                _ = proving => tokio::time::sleep(INTERVAL).await,
                 () = unheard => {}
             }
             let nodes = self.0.clients.borrow().clone();
@@ -255,6 +261,7 @@ impl Control {
             form: self.0.form.clone(),
             faults: self.0.faults.load(Ordering::Relaxed),
             timeline: self.0.timeline.lock().clone(),
+            disturbed: self.0.disturbed.borrow().as_ref().map(ToString::to_string),
             proof: self.0.proof.borrow().clone(),
         }
     }

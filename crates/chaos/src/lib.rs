@@ -34,6 +34,22 @@ mod workload;
 /// For the `quorate` binary. Not a public API.
 #[doc(hidden)]
 pub mod internals {
+    use tokio::sync::watch;
+
     pub use crate::cluster::guest_list::remove_left_guests;
     pub use crate::help::with_fault_help;
+    pub use crate::proof::disturbance::Disturbance;
+    use crate::proof::{Proof, run_rounds};
+
+    /// Like [`crate::proof::prove`]. `disturbed` gets the reason whenever a round is skipped.
+    ///
+    /// # Errors
+    /// If a client cannot be created.
+    pub async fn prove(
+        nodes: watch::Receiver<Vec<(String, String)>>,
+        proof: &watch::Sender<Proof>,
+        disturbed: &watch::Sender<Option<Disturbance>>,
+    ) -> anyhow::Result<()> {
+        run_rounds(nodes, proof, disturbed).await
+    }
 }

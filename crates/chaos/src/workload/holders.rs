@@ -11,6 +11,7 @@ use rand::rngs::StdRng;
 
 use super::Session;
 use super::execute::answered;
+use super::role::Role;
 
 /// TTL of a lock's lease, in seconds. It is longer than a node is ever paused.
 const LOCK_TTL_S: u64 = 10;
@@ -25,7 +26,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// lock.
 pub(super) async fn lock(mut session: Session, mut rng: StdRng) -> anyhow::Result<()> {
     while !session.is_over() {
-        let id = lease_id(&mut rng);
+        let id = session.recorder.role().lease_id(&mut rng);
         let grant = Request::LeaseGrant {
             lease: id,
             ttl_s: LOCK_TTL_S,
@@ -105,19 +106,22 @@ async fn acquire(client: &Client, lease: i64, name: &str) -> Result<Option<Answe
 /// Repeatedly puts a key with a lease, sometimes renews the lease, and lets it expire.
 pub(super) async fn lease(mut session: Session, mut rng: StdRng) -> anyhow::Result<()> {
     while !session.is_over() {
-        let lease = lease_id(&mut rng);
+        let lease = session.recorder.role().lease_id(&mut rng);
         let ttl_s = rng.random_range(LEASE_TTL_S);
         let granted = session.ask(Request::LeaseGrant { lease, ttl_s }).await?;
         if let Outcome::Ok(_) = granted {
             let value = format!("v{}", session.recorder.unique());
-            session
+            let put = session
                 .ask(Request::Put {
                     key: format!("{}leased/{value}", session.recorder.prefix()),
                     value,
                     lease: Some(lease),
                 })
                 .await?;
-            if rng.random_range(0..2) == 0 {
+
+            // Revoking a lease without keys creates no revision, so nothing would show that a visitor did it.
+            let is_checkable = matches!(put, Outcome::Ok(_)) || session.recorder.role() == Role::ChaosRun;
+            if rng.random_range(0..2) == 0 && is_checkable {
                 tokio::time::sleep(Duration::from_millis(rng.random_range(100..1_500))).await;
                 session.ask(Request::LeaseKeepAlive { lease }).await?;
             }
@@ -126,8 +130,4 @@ pub(super) async fn lease(mut session: Session, mut rng: StdRng) -> anyhow::Resu
         tokio::time::sleep(PAUSE).await;
     }
     Ok(())
-}
-
-fn lease_id(rng: &mut StdRng) -> i64 {
-    rng.random_range(1..i64::MAX)
 }

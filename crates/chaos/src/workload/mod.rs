@@ -8,6 +8,7 @@ mod clients;
 mod execute;
 mod holders;
 mod recorder;
+mod role;
 mod undo;
 mod watcher;
 
@@ -24,6 +25,7 @@ use tokio::time::Instant;
 
 use crate::cluster::{Endpoint, config};
 pub(crate) use recorder::{Counts, OPERATIONS_DURING_FAULT_MIN, Recorder, is_of_keys};
+pub(crate) use role::{CHECKER_ADDRESS, Role};
 pub(crate) use undo::put_and_undo;
 
 /// Request timeout of a client. It is short so that clients of a stopped node recover quickly.
@@ -227,7 +229,10 @@ impl Session {
                 endpoints[0].name.clone()
             }
         };
-        let made = (client_of(&endpoints)?, name);
+        let client = client_of(&endpoints)?;
+        self.recorder.role().mark(&client);
+
+        let made = (client, name);
         self.client = Some(made.clone());
         Ok(made)
     }

@@ -1,5 +1,6 @@
 //! Records the history of a run.
 
+use super::role::Role;
 use crate::cluster::LOAD_PREFIX;
 use crate::gaps::PauseDetector;
 use std::sync::Arc;
@@ -70,6 +71,7 @@ pub(crate) struct Recorder {
 
 struct Shared {
     prefix: String,
+    role: Role,
     began: Instant,
     records: Mutex<Vec<Record>>,
     clients: AtomicU32,
@@ -80,14 +82,15 @@ struct Shared {
 impl Recorder {
     /// Starts an empty history.
     pub(crate) fn new() -> Recorder {
-        Recorder::below(LOAD_PREFIX, PauseDetector::default())
+        Recorder::below(LOAD_PREFIX, Role::ChaosRun, PauseDetector::default())
     }
 
     /// Starts an empty history of keys below a prefix. `pauses` learns of every acknowledged write.
-    pub(crate) fn below(prefix: &str, pauses: PauseDetector) -> Recorder {
+    pub(crate) fn below(prefix: &str, role: Role, pauses: PauseDetector) -> Recorder {
         Recorder {
             shared: Arc::new(Shared {
                 prefix: format!("{prefix}{:08x}/", rand::random::<u32>()),
+                role,
                 began: Instant::now(),
                 records: Mutex::default(),
                 clients: AtomicU32::new(1),
@@ -100,6 +103,11 @@ impl Recorder {
     /// The prefix of all keys of this run. It is unique because the cluster may contain keys of earlier runs.
     pub(crate) fn prefix(&self) -> &str {
         &self.shared.prefix
+    }
+
+    /// What the workload runs for.
+    pub(super) fn role(&self) -> Role {
+        self.shared.role
     }
 
     /// Nanoseconds since the run began.

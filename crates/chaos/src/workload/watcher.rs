@@ -87,18 +87,23 @@ impl Watcher {
                 return Ok(from);
             }
         };
-        let opening = Opening {
+        let mut opening = Opening {
             start_ns,
             start_revision: from,
             endpoint,
             created: watch.created_revision().cast_unsigned(),
             responses: Vec::new(),
         };
-        self.follow(&mut watch, opening).await;
-        Ok(Some(watch.next_revision().cast_unsigned()))
+        let end = self.follow(&mut watch, &mut opening).await;
+        let next = match end {
+            WatchEnd::Compacted { compact_revision } => compact_revision,
+            _ => watch.next_revision().cast_unsigned(),
+        };
+        self.close(opening, end);
+        Ok(Some(next))
     }
 
-    async fn follow(&mut self, watch: &mut Watch, mut opening: Opening) {
+    async fn follow(&mut self, watch: &mut Watch, opening: &mut Opening) -> WatchEnd {
         let until = Instant::now() + RENEW_AFTER;
         let mut stop = self.stop.clone();
         let over = async move {
@@ -111,7 +116,7 @@ impl Watcher {
         loop {
             let item = tokio::select! {
                 item = watch.next() => item,
-                () = &mut over => return self.close(opening, WatchEnd::Closed),
+                () = &mut over => return WatchEnd::Closed,
             };
             let at_ns = self.recorder.now_ns();
             match item {
@@ -134,7 +139,7 @@ impl Watcher {
                         created: 0,
                         responses: Vec::new(),
                     };
-                    self.close(std::mem::replace(&mut opening, next), WatchEnd::Broken(reason));
+                    self.close(std::mem::replace(opening, next), WatchEnd::Broken(reason));
                 }
                 Some(Ok(WatchItem::Resumed { revision, endpoint })) => {
                     opening.created = revision.cast_unsigned().saturating_sub(1);
@@ -143,10 +148,10 @@ impl Watcher {
                 Some(Ok(_)) => {}
                 Some(Err(Error::Compacted { revision })) => {
                     let compact_revision = revision.cast_unsigned();
-                    return self.close(opening, WatchEnd::Compacted { compact_revision });
+                    return WatchEnd::Compacted { compact_revision };
                 }
-                Some(Err(error)) => return self.close(opening, WatchEnd::Canceled(error.to_string())),
-                None => return self.close(opening, WatchEnd::Closed),
+                Some(Err(error)) => return WatchEnd::Canceled(error.to_string()),
+                None => return WatchEnd::Closed,
             }
         }
     }

@@ -1,7 +1,9 @@
 //! A continuous workload, checked in rounds: `quorate demo` runs it while its console is open.
 //!
 //! Each round has keys of its own, so it can be checked without the earlier ones. The next round begins before the checks of
-//! the last one, and there is always load.
+//! the last one, and there is always load. A round with which the visitor has interfered is skipped.
+
+pub(crate) mod disturbance;
 
 use std::time::{Duration, Instant};
 
@@ -12,10 +14,11 @@ use serde::Serialize;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use self::disturbance::Disturbance;
 use crate::cluster::Endpoint;
 pub use crate::gaps::Pause;
 use crate::gaps::PauseDetector;
-use crate::workload::{self, Load, Mix, Recorder, Workload, client_of};
+use crate::workload::{self, Load, Mix, Recorder, Role, Workload, client_of};
 
 /// Duration of a round.
 const ROUND: Duration = Duration::from_secs(8);
@@ -25,11 +28,13 @@ const FINISHING_MAX: usize = 2;
 const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause between two writes while no round can begin.
 const WRITE_PAUSE: Duration = Duration::from_millis(50);
+/// Pause before another attempt to read who changed the keys of a round.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Number of clients, without those for watches, locks and leases.
 const CLIENTS: u32 = 3;
 /// Target rate of all clients together: visible, but too little to slow the machine down.
 const OPERATIONS_PER_S: u32 = 40;
-/// The prefix of the keys of all rounds. `quorate chaos --demo` uses others.
+/// The prefix of the keys of all rounds, as in kv-node/console/checker.js. `quorate chaos` uses others.
 const PREFIX: &str = "chaos/demo/";
 
 /// What the checks have found so far.
@@ -47,6 +52,12 @@ pub struct Proof {
     pub pause: Option<Pause>,
 }
 
+/// How a round has ended.
+enum Round {
+    Checked(Report),
+    Skipped(Disturbance),
+}
+
 /// Puts load on a cluster and checks what its clients observe, until the future is dropped. `nodes` are the names of the nodes
 /// and their client URLs, `http://…`.
 ///
@@ -56,6 +67,20 @@ pub async fn prove(
     nodes: watch::Receiver<Vec<(String, String)>>,
     proof: &watch::Sender<Proof>,
 ) -> anyhow::Result<()> {
+    run_rounds(nodes, proof, &watch::Sender::new(None)).await
+}
+
+/// Like [`prove`]. `disturbed` gets the reason whenever a round is skipped.
+pub(crate) async fn run_rounds(
+    nodes: watch::Receiver<Vec<(String, String)>>,
+    proof: &watch::Sender<Proof>,
+    disturbed: &watch::Sender<Option<Disturbance>>,
+) -> anyhow::Result<()> {
+    let publish = |round: Round| match round {
+        Round::Checked(report) => proof.send_modify(|proof| proof.add(&report)),
+        Round::Skipped(cause) => disturbed.send_modify(|latest| *latest = Some(cause)),
+    };
+
     // If a pause still lasted when the load was last stopped, its end is unknown.
     proof.send_modify(|proof| proof.pause = proof.pause.filter(|pause| pause.ended_at_unix_ms.is_some()));
     let known = nodes.borrow().clone();
@@ -67,7 +92,7 @@ pub async fn prove(
         while finishing.len() >= FINISHING_MAX {
             let client = client_of(&self::endpoints(&nodes.borrow()))?;
             tokio::select! {
-                finished = finish_one(&mut finishing, &pauses, proof) => finished?,
+                finished = finish_one(&mut finishing, &pauses, proof) => publish(finished?),
                 () = keep_writing(&client, &pauses) => {}
             }
         }
@@ -78,7 +103,7 @@ pub async fn prove(
             mix: Mix::Everything,
             seed: rand::random(),
         };
-        let recorder = Recorder::below(PREFIX, pauses.clone());
+        let recorder = Recorder::below(PREFIX, Role::DemoChecker, pauses.clone());
         let workload = Workload::start(load, &endpoints.subscribe(), None, &recorder);
         let before = proof.borrow().operations;
         for _ in 0..ROUND.as_millis() / COUNT_INTERVAL.as_millis() {
@@ -87,9 +112,8 @@ pub async fn prove(
                 proof.operations = before + recorder.successes();
                 proof.pause = pauses.pause(Instant::now()).or(proof.pause);
             });
-            while let Some(report) = finishing.try_join_next() {
-                let report = report??;
-                proof.send_modify(|proof| proof.add(&report));
+            while let Some(round) = finishing.try_join_next() {
+                publish(round??);
             }
         }
         finishing.spawn(finish(workload, recorder, endpoints.subscribe()));
@@ -98,17 +122,15 @@ pub async fn prove(
 
 /// Waits until a round has finished. Without a quorum, that takes until there is one again.
 async fn finish_one(
-    finishing: &mut JoinSet<anyhow::Result<Report>>,
+    finishing: &mut JoinSet<anyhow::Result<Round>>,
     pauses: &PauseDetector,
     proof: &watch::Sender<Proof>,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Round> {
     loop {
         let finished = tokio::time::timeout(COUNT_INTERVAL, finishing.join_next()).await;
         proof.send_modify(|proof| proof.pause = pauses.pause(Instant::now()).or(proof.pause));
-        if let Ok(Some(report)) = finished {
-            let report = report??;
-            proof.send_modify(|proof| proof.add(&report));
-            return Ok(());
+        if let Ok(Some(round)) = finished {
+            return round?;
         }
     }
 }
@@ -140,23 +162,39 @@ async fn finish(
     mut workload: Workload,
     recorder: Recorder,
     endpoints: watch::Receiver<Vec<Endpoint>>,
-) -> anyhow::Result<Report> {
+) -> anyhow::Result<Round> {
     workload.stop_asking().await?;
     // Without a quorum, nothing can be read. The round ends when there is one again.
     let nodes = endpoints.borrow().clone();
     while workload::read_sets(&nodes, &recorder).await.is_err() {}
     let recorder = workload.stop().await?;
     let prefix = recorder.prefix().to_owned();
+    let round = judge(&client_of(&nodes)?, recorder).await?;
+    // Keys that stay do no harm.
+    let _ = delete(&nodes, prefix).await;
+    Ok(round)
+}
+
+/// Checks a round that has ended, unless another client has interfered with it.
+async fn judge(client: &Client, recorder: Recorder) -> anyhow::Result<Round> {
+    let prefix = recorder.prefix().to_owned();
+    let history = recorder.into_history();
+    loop {
+        match disturbance::find(client, &prefix, &history).await {
+            Ok(Some(cause)) => return Ok(Round::Skipped(cause)),
+            Ok(None) => break,
+            // The verdict waits until there is a quorum again.
+            Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+        }
+    }
+
     let settings = Settings {
         operations_min: 0,
         strangers: true,
         ..Settings::default()
     };
-    let history = recorder.into_history();
     let report = tokio::task::spawn_blocking(move || check(&history, &settings)).await?;
-    // Keys that stay do no harm.
-    let _ = delete(&nodes, prefix).await;
-    Ok(report)
+    Ok(Round::Checked(report))
 }
 
 /// Deletes the keys of rounds that were not finished, now or in an earlier demo with the same data. There must be no load.

@@ -1,0 +1,112 @@
+//! Finds out whether another client has interfered with a round, whose history then proves nothing.
+//!
+//! The evidence is the author that the store replicates with each revision. A put, a deletion, an undo and the
+//! revocation of a lease all have one, whichever API they came through. A write that the store loses, repeats
+//! or corrupts has no foreign author, and neither has a lease that expires early, so these remain violations.
+
+use std::fmt;
+
+use kv_client::{Client, Error, HistoryRequest, When};
+use kv_proto::history::Author;
+use quorate_checkers::history::{Record, Request};
+
+use crate::workload::CHECKER_ADDRESS;
+
+/// Revisions per request, the most that a node returns.
+const PAGE_REVISIONS: usize = 1000;
+
+/// What another client did during a round.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Disturbance {
+    /// It changed keys of the round at this revision.
+    Change(i64),
+    /// It compacted up to this revision, which erased authors, and events that watches may have needed.
+    Compaction(i64),
+}
+
+impl fmt::Display for Disturbance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (cause, revision) = match self {
+            Disturbance::Change(revision) => ("another client changed its keys", revision),
+            Disturbance::Compaction(revision) => ("the history was compacted", revision),
+        };
+        write!(
+            f,
+            "The checker skipped a round, because {cause} at revision {revision}."
+        )
+    }
+}
+
+/// Examines a round that has ended, and whose keys begin with `prefix`.
+pub(super) async fn find(
+    client: &Client,
+    prefix: &str,
+    round: &[Record],
+) -> Result<Option<Disturbance>, Error> {
+    if let Some(revision) = foreign_change(client, prefix).await? {
+        return Ok(Some(Disturbance::Change(revision)));
+    }
+
+    // This comes second, because a compaction may have erased a change during the search.
+    let request = HistoryRequest::key(prefix.to_owned());
+    let compacted = client.history(&request).await?.compacted;
+    let is_affected = first_revision(round).is_some_and(|first| first < compacted.cast_unsigned());
+    Ok(is_affected.then_some(Disturbance::Compaction(compacted)))
+}
+
+/// The latest revision at which another client changed a key with this prefix.
+async fn foreign_change(client: &Client, prefix: &str) -> Result<Option<i64>, Error> {
+    let mut request = HistoryRequest::prefix(prefix.to_owned());
+    request.limit = PAGE_REVISIONS;
+    request.keys = 0;
+
+    loop {
+        let page = client.history(&request).await?;
+        if let Some(change) = page.revisions.iter().find(|change| is_foreign(&change.author)) {
+            return Ok(Some(change.revision));
+        }
+
+        let Some(next) = page.next else { return Ok(None) };
+        request.until = Some(When::Revision(next));
+    }
+}
+
+fn is_foreign(author: &Author) -> bool {
+    author.kind == "client" && author.address.as_deref() != Some(CHECKER_ADDRESS)
+}
+
+/// The revision at which a round began. Reads do not count, or an old compaction would excuse a stale one.
+fn first_revision(round: &[Record]) -> Option<u64> {
+    round
+        .iter()
+        .filter(|record| {
+            matches!(
+                record.request,
+                Request::Put { .. } | Request::LeaseGrant { .. } | Request::Watch { .. }
+            )
+        })
+        .filter_map(|record| Some(record.answer()?.revision))
+        .filter(|revision| *revision > 0)
+        .min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_another_client_excuses_a_change() {
+        for (kind, address, expected) in [
+            ("client", Some("127.0.0.1"), true),
+            ("client", Some(CHECKER_ADDRESS), false),
+            ("lease", None, false),
+            ("node", None, false),
+            ("unknown", None, false),
+        ] {
+            let mut author = Author::default();
+            author.kind = kind.to_owned();
+            author.address = address.map(str::to_owned);
+            assert_eq!(is_foreign(&author), expected, "{kind} from {address:?}");
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! How the demo's checker marks its writes and leases, so that they can be told from those of the visitor.
+
+use kv_client::Client;
+use kv_client::internals::forward_for;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+
+/// The author of the checker's writes in the store's history. The visitor's come from 127.0.0.1.
+pub(crate) const CHECKER_ADDRESS: &str = "127.0.0.99";
+/// The upper half of the IDs of the checker's leases. It must match kv-node/console/checker.js.
+const CHECKER_LEASE_TAG: i64 = 0x7e57_c0de;
+
+/// What a workload runs for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// Nobody else touches its keys and leases.
+    ChaosRun,
+    /// The visitor may change anything.
+    DemoChecker,
+}
+
+impl Role {
+    /// Marks the writes of a new client.
+    pub(super) fn mark(self, client: &Client) {
+        if self == Role::DemoChecker {
+            forward_for(client, CHECKER_ADDRESS);
+        }
+    }
+
+    /// The ID for a new lease.
+    pub(super) fn lease_id(self, rng: &mut StdRng) -> i64 {
+        match self {
+            Role::ChaosRun => rng.random_range(1..i64::MAX),
+            Role::DemoChecker => (CHECKER_LEASE_TAG << 32) | i64::from(rng.random::<u32>()),
+        }
+    }
+}
