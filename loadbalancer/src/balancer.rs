@@ -27,7 +27,7 @@ use crate::resolve::Resolve;
 use crate::routes::Routes;
 use crate::search::Search;
 use crate::service_health::ServiceHealth;
-use crate::stats::{Stats, StatsPool};
+use crate::stats::{PublishedPorts, Stats, StatsPool};
 
 /// Open files reserved for logs, health checks and the balancer's own connections to the store.
 const OWN_FILES: usize = 32;
@@ -176,7 +176,11 @@ impl Settings {
             tracing::info!(%listen, https_port, "redirecting to HTTPS");
         }
 
-        let stats = Arc::new(Stats::new(pools, draining.clone(), search.settings.console_port));
+        let published = PublishedPorts {
+            console: search.settings.console_port,
+            site: search.settings.site_port,
+        };
+        let stats = Arc::new(Stats::new(pools, draining.clone(), published));
         let port = Port {
             stop: stop.clone(),
             drain_timeout: Duration::ZERO,

@@ -65,6 +65,7 @@ impl Settings {
             web: config.web,
             stats: config.stats,
             console_port: None,
+            site_port: None,
             redirect: config.redirect,
             discovery_interval: config.discovery_interval,
             drain_timeout: config.drain_timeout,
@@ -139,6 +140,7 @@ impl Flags {
             args,
             options,
             console_port: None,
+            site_port: None,
         }
     }
 }

@@ -79,6 +79,8 @@ pub struct Settings {
     pub stats: SocketAddr,
     /// The port at which browsers reach the listener of the nodes, if it is forwarded from another one.
     pub console_port: Option<u16>,
+    /// The port at which browsers reach the web listener, if it is forwarded from another one.
+    pub site_port: Option<u16>,
     /// Redirects clients to HTTPS.
     pub redirect: Option<Redirect>,
     /// Interval at which names are resolved and the member list is fetched.

@@ -27,6 +27,9 @@ pub struct AllFlags {
     /// Port in the statistics page's link to the console [default: the port of --listen-client]
     #[arg(long, value_name = "PORT", env = "QUORATE_CONSOLE_PORT")]
     pub(crate) console_port: Option<u16>,
+    /// Port in the statistics page's link to the site [default: the port of --listen-http]
+    #[arg(long, value_name = "PORT", env = "QUORATE_SITE_PORT")]
+    pub(crate) site_port: Option<u16>,
 }
 
 impl AllFlags {
@@ -53,6 +56,7 @@ impl AllFlags {
             args,
             options,
             console_port,
+            site_port,
         } = self;
         let backend_tls = args.tls.backends(&args.seed, &args.web_seed)?;
         let [nodes_tls, web_tls] = args.tls.listeners()?;
@@ -92,6 +96,7 @@ impl AllFlags {
             web: Some(web).filter(PoolConfig::is_wanted),
             stats: args.listen_stats,
             console_port,
+            site_port,
             redirect: args.redirect_http.map(|listen| Redirect {
                 listen,
                 https_port: args.https_port.unwrap_or(args.listen_http.port()),

@@ -4,6 +4,7 @@
 
 mod html;
 mod json;
+mod links;
 mod prometheus;
 mod service;
 mod snapshot;
@@ -14,6 +15,8 @@ use http::{HeaderMap, Method, Response, StatusCode, Uri};
 use kv_proto::origin;
 use tokio_util::sync::CancellationToken;
 
+use self::links::Links;
+pub(crate) use self::links::PublishedPorts;
 pub(crate) use self::snapshot::StatsPool;
 use self::snapshot::listener_snapshot;
 pub use self::snapshot::{BackendSnapshot, PoolSnapshot, Snapshot};
@@ -33,19 +36,19 @@ pub struct Stats {
     draining: CancellationToken,
     started: Instant,
     host: String,
-    console_port: Option<u16>,
+    published: PublishedPorts,
 }
 
 impl Stats {
     /// Statistics of these pools. `draining` is cancelled when the balancer starts to shut down.
     #[must_use]
-    pub(crate) fn new(pools: Vec<StatsPool>, draining: CancellationToken, console_port: Option<u16>) -> Self {
+    pub(crate) fn new(pools: Vec<StatsPool>, draining: CancellationToken, published: PublishedPorts) -> Self {
         Stats {
             pools,
             draining,
             started: Instant::now(),
             host: rustix::system::uname().nodename().to_string_lossy().into_owned(),
-            console_port,
+            published,
         }
     }
 
@@ -84,8 +87,10 @@ impl Stats {
                 "text/html; charset=utf-8",
                 html::page(
                     &self.snapshot(),
-                    origin::host(uri, headers),
-                    self.console_port,
+                    Links {
+                        host: origin::host(uri, headers),
+                        published: self.published,
+                    },
                     chosen_service(uri),
                 ),
             ),

@@ -33,7 +33,7 @@ async fn page_json_and_metrics_agree() {
     for part in [
         &a.addr.to_string(),
         "Storage nodes",
-        "/console/\">Cluster console",
+        "/console/\">Console",
         "Web apps",
         "state up",
         "state down",

@@ -8,30 +8,28 @@ mod text;
 use std::fmt::Write as _;
 
 use self::text::{Text, grouped, span};
+use super::links::Links;
 use super::service::{Service, services};
 use super::snapshot::{PoolSnapshot, Snapshot};
 use crate::backend::Kind;
 
 /// Seconds between reloads.
 const REFRESH_S: u32 = 2;
+/// The logo is inline, because the page's security policy allows no images.
+const ICON: &str = include_str!("icon.svg");
 
-/// Renders the page. `visited` is the host name with which the browser reached it.
-pub(super) fn page(
-    snapshot: &Snapshot,
-    visited: &str,
-    console_port: Option<u16>,
-    service: Option<&str>,
-) -> String {
+/// Renders the page.
+pub(super) fn page(snapshot: &Snapshot, links: Links<'_>, service: Option<&str>) -> String {
     let mut out = String::with_capacity(16 << 10);
-    let host = Text(&snapshot.host);
+    let header = header(snapshot, links);
     let _ = write!(
         out,
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
          <meta name=\"viewport\" content=\"width=device-width\">\
          <noscript><meta http-equiv=\"refresh\" content=\"{REFRESH_S}\"></noscript>\
          <title>Quorate balancer</title><link rel=\"stylesheet\" href=\"/style.css\">\
-         <script src=\"/live.js\" defer></script></head>\n<body><main>\
-         <header><h1>Balancer</h1><p>on {host} · {} · up {}</p></header>\n",
+         <script src=\"/live.js\" defer></script></head>\n<body>{header}<main>\
+         <header><h1>Balancer</h1><p>version {} · up {}</p></header>\n",
         snapshot.version,
         span(snapshot.uptime_s * 1000),
     );
@@ -41,7 +39,7 @@ pub(super) fn page(
         );
     }
     match service {
-        None => overview(&mut out, snapshot, visited, console_port),
+        None => overview(&mut out, snapshot, links),
         Some(name) => one_service(&mut out, snapshot, name),
     }
     out.push_str(
@@ -51,19 +49,42 @@ pub(super) fn page(
     out
 }
 
-/// The address of the cluster's console, through this balancer.
-fn console(snapshot: &Snapshot, visited: &str, console_port: Option<u16>) -> Option<String> {
-    let nodes = snapshot.pools.iter().find(|pool| pool.kind == Kind::Node)?;
-    let port = console_port.or_else(|| nodes.listen.rsplit(':').next()?.parse().ok())?;
-    let scheme = if nodes.is_secure { "https" } else { "http" };
-    Some(format!("{scheme}://{visited}:{port}/console/"))
+/// The bar at the top, as in the web app.
+fn header(snapshot: &Snapshot, links: Links<'_>) -> String {
+    let mut pages = String::new();
+    for pool in snapshot.pools.iter().filter(|pool| pool.route.is_none()) {
+        let title = match pool.kind {
+            Kind::Node => "Console",
+            Kind::Web => "Site",
+        };
+        let _ = write!(pages, "<a href=\"{}\">{title}</a>", Text(&links.url(pool)));
+    }
+
+    format!(
+        "<header class=\"bar\"><a class=\"brand\" href=\"/\">{ICON}Quorate</a>\
+         <nav aria-label=\"Quorate\">{pages}</nav>\
+         <p class=\"host\"><span class=\"host-label\">Served by</span> <strong>{}</strong></p></header>\n",
+        Text(&snapshot.host)
+    )
 }
 
-fn overview(out: &mut String, snapshot: &Snapshot, visited: &str, console_port: Option<u16>) {
-    out.push_str("<nav>");
-    if let Some(console) = console(snapshot, visited, console_port) {
-        let _ = write!(out, "<a href=\"{}\">Cluster console</a> ", Text(&console));
+/// Opens the section of a listener, and its list of figures.
+fn open_section(out: &mut String, title: &str, pool: &PoolSnapshot, links: Links<'_>) {
+    let address = links.address(pool);
+    let _ = write!(
+        out,
+        "<section><h2>{title} <small>on <a href=\"{}\">{}</a>",
+        Text(&links.url(pool)),
+        Text(&address)
+    );
+    if address != pool.listen {
+        let _ = write!(out, " <span class=\"more\">listening on {}</span>", pool.listen);
     }
+    out.push_str("</small></h2>\n<dl>");
+}
+
+fn overview(out: &mut String, snapshot: &Snapshot, links: Links<'_>) {
+    out.push_str("<nav>");
     let rejected = snapshot.pools.iter().filter_map(|pool| pool.rejections.as_ref());
     let count: usize = rejected.clone().map(|summary| summary.count).sum();
     if count > 0 {
@@ -77,14 +98,10 @@ fn overview(out: &mut String, snapshot: &Snapshot, visited: &str, console_port: 
     let services = services(&snapshot.pools);
     for pool in snapshot.pools.iter().filter(|pool| pool.route.is_none()) {
         if pool.has_backends {
-            listener(out, pool);
+            listener(out, pool, links);
         }
         if pool.kind == Kind::Web && !(pool.has_backends && services.is_empty()) {
-            let _ = write!(
-                out,
-                "<section><h2>Services <small>on {}</small></h2>\n<dl>",
-                pool.listen
-            );
+            open_section(out, "Services", pool, links);
             if !pool.has_backends {
                 clients(out, pool);
             }
@@ -106,16 +123,12 @@ fn overview(out: &mut String, snapshot: &Snapshot, visited: &str, console_port: 
 }
 
 /// The backends of a listener itself: the nodes, or the web apps that get all requests without a path.
-fn listener(out: &mut String, pool: &PoolSnapshot) {
+fn listener(out: &mut String, pool: &PoolSnapshot, links: Links<'_>) {
     let (title, what) = match pool.kind {
         Kind::Node => ("Storage nodes", "node"),
         Kind::Web => ("Web apps", "instance"),
     };
-    let _ = write!(
-        out,
-        "<section><h2>{title} <small>on {}</small></h2>\n<dl>",
-        pool.listen
-    );
+    open_section(out, title, pool, links);
     let usable = pool.usable;
     let all = pool.backends.len();
     figure(out, "usable", &format!("{usable} of {all}"), usable == 0);
@@ -198,6 +211,7 @@ mod tests {
     use crate::backend::{Backend, LastCheck};
     use crate::health::{FailureKind, Thresholds};
     use crate::pool::Pool;
+    use crate::stats::links::PublishedPorts;
     use crate::stats::snapshot::{RouteSnapshot, pool_snapshot};
     use crate::upstream::Limits;
 
@@ -239,6 +253,44 @@ mod tests {
     }
 
     #[test]
+    fn links_have_the_visited_host_and_the_published_ports() {
+        let listener = |kind, port: u16| PoolSnapshot {
+            kind,
+            is_secure: kind == Kind::Node,
+            ..pool_snapshot(&Pool::of_service(1), SocketAddr::from(([0, 0, 0, 0], port)))
+        };
+        let snapshot = Snapshot {
+            host: String::new(),
+            version: "1.2.3",
+            uptime_s: 0,
+            draining: false,
+            pools: vec![listener(Kind::Node, 2379), listener(Kind::Web, 8080)],
+        };
+
+        for (console, site, urls) in [
+            (None, None, ["https://box:2379/console/", "http://box:8080/"]),
+            (
+                Some(9379),
+                Some(9080),
+                ["https://box:9379/console/", "http://box:9080/"],
+            ),
+        ] {
+            let links = Links {
+                host: "box",
+                published: PublishedPorts { console, site },
+            };
+            let page = page(&snapshot, links, None);
+            for url in urls {
+                assert_eq!(
+                    page.matches(url).count(),
+                    2,
+                    "{url} in the header and a heading: {page}"
+                );
+            }
+        }
+    }
+
+    #[test]
     fn the_paths_of_a_service_are_added_up_and_texts_stay_text() {
         let listener = PoolSnapshot {
             has_backends: false,
@@ -251,9 +303,13 @@ mod tests {
             draining: false,
             pools: vec![listener, route("/a", false), route("/b", true)],
         };
-        let overview = page(&snapshot, "localhost", None, None);
+        let links = Links {
+            host: "localhost",
+            published: PublishedPorts::default(),
+        };
+        let overview = page(&snapshot, links, None);
         assert_eq!(overview.matches("<th scope=\"row\"").count(), 1, "{overview}");
-        let details = page(&snapshot, "localhost", None, Some("web"));
+        let details = page(&snapshot, links, Some("web"));
         for (page, parts) in [
             (overview, ["0 of 1 up", "</bdi> ejected", "circuit open"]),
             (details, ["10.0.0.1:3000", "state ejected", "for <code>/b</code>"]),
@@ -266,6 +322,6 @@ mod tests {
                 assert!(page.contains(part), "{part}: {page}");
             }
         }
-        assert!(!page(&snapshot, "localhost", None, Some("<b>")).contains("<b>"));
+        assert!(!page(&snapshot, links, Some("<b>")).contains("<b>"));
     }
 }

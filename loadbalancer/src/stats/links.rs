@@ -1,0 +1,42 @@
+//! The addresses at which a browser reaches the listeners. In a container, they are not the listening ones.
+
+use super::snapshot::PoolSnapshot;
+use crate::backend::Kind;
+
+/// The ports that are forwarded to the listeners, if there are any.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct PublishedPorts {
+    pub(crate) console: Option<u16>,
+    pub(crate) site: Option<u16>,
+}
+
+/// Creates the links of one page.
+#[derive(Clone, Copy)]
+pub(super) struct Links<'a> {
+    /// The host name with which the browser has reached the page.
+    pub(super) host: &'a str,
+    pub(super) published: PublishedPorts,
+}
+
+impl Links<'_> {
+    /// The host and port of a pool's listener.
+    pub(super) fn address(self, pool: &PoolSnapshot) -> String {
+        let published = match pool.kind {
+            Kind::Node => self.published.console,
+            Kind::Web => self.published.site,
+        };
+        let own = pool.listen.rsplit(':').next().unwrap_or_default();
+        let port = published.map_or_else(|| own.to_owned(), |port| port.to_string());
+        format!("{}:{port}", self.host)
+    }
+
+    /// The URL of the console for the pool of nodes, and of the site for that of web apps.
+    pub(super) fn url(self, pool: &PoolSnapshot) -> String {
+        let scheme = if pool.is_secure { "https" } else { "http" };
+        let path = match pool.kind {
+            Kind::Node => "/console/",
+            Kind::Web => "/",
+        };
+        format!("{scheme}://{}{path}", self.address(pool))
+    }
+}
