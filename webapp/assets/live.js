@@ -11,7 +11,7 @@
   const AGES_MS = 5000;
   // A screen reader that announced every name of a busy list could say nothing else.
   const NEWS_PAUSE_MS = 30_000;
-  const LOCAL_TIME = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short" });
+  const LOCAL_TIME = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
 
   let source = null;
   let timer = null;
