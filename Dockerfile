@@ -1,11 +1,8 @@
 # One image for every part of the system. It contains the binary `quorate`, whose subcommand selects the part. It also
 # runs as `kv-client`, `kv-node`, `loadbalancer`, `webapp`, `etcd` and `etcdctl`.
 #
-#   docker build -t quorate .                     compiles in the builder stage
-#   base=$(scripts/base-images for DIR/quorate)
-#   docker build -t quorate -f Dockerfile \
-#     --build-arg BUILDER=$base --build-arg RUNTIME=$base --build-arg PREBUILT=quorate DIR
-#                                                 uses the existing binary DIR/quorate, as the tests do
+#   docker build -t quorate .    compiles a release; later builds reuse its dependencies
+#   scripts/image                packages an existing binary, such as the demo's
 #
 # If no registry is available, scripts/base-images builds both base images from Debian packages. BuildKit is not
 # required.
@@ -14,51 +11,43 @@ ARG BUILDER=rust:1-bookworm
 # Its C library must be at least as new as the one that the binary was linked with.
 ARG RUNTIME=debian:bookworm-slim
 
-FROM ${BUILDER} AS builder
+FROM ${BUILDER} AS base
+# The path of an existing binary in the context, which then needs no other file. BUILDER then needs no Rust.
 ARG PREBUILT=
-# The tests use this label to remove the image of the builder stage.
+ENV PREBUILT=$PREBUILT
+# The tests use this label to remove the images of the build stages.
 LABEL quorate-builder=${PREBUILT:-source}
 WORKDIR /build
+
+FROM base AS skeleton
+COPY . .
+RUN if [ -n "$PREBUILT" ]; then mkdir /skeleton; else sh deploy/docker/build skeleton /skeleton; fi
+
+FROM base AS builder
+# Compiles only the dependencies. This layer stays cached when a source file is edited.
+COPY --from=skeleton /skeleton ./
+RUN [ -n "$PREBUILT" ] || sh deploy/docker/build release
+
 COPY . .
 # For `quorate --version`, since the context has no .git: --build-arg QUORATE_COMMIT=$(git rev-parse HEAD)
 ARG QUORATE_COMMIT=
-RUN mkdir -p /out/data \
-    && if [ -n "$PREBUILT" ]; then cp "$PREBUILT" /out/quorate; \
-       else cargo build --release --locked --bin quorate && cp target/release/quorate /out/quorate; fi \
-    && chmod 0755 /out/quorate
+RUN [ -n "$PREBUILT" ] || sh deploy/docker/build release
+RUN mkdir -p /out/bin /out/data \
+    && install "${PREBUILT:-target/release/quorate}" /out/bin/quorate \
+    && if [ -d deploy/docker ]; then install deploy/docker/entrypoint deploy/docker/instance-name /out/bin; fi
 
 FROM ${RUNTIME}
 # Certificates are needed for https URLs, and time zones because TZ would otherwise be read as UTC. Debian's image lacks the
 # certificates; that of scripts/base-images has both.
 RUN [ -s /etc/ssl/certs/ca-certificates.crt ] \
     || { apt-get update && apt-get install -y --no-install-recommends ca-certificates tzdata && rm -rf /var/lib/apt/lists/*; }
-COPY --from=builder /out/quorate /usr/local/bin/quorate
-# etcd's image has no entrypoint, so commands that were written for it begin with the program. Without a command, a node
-# runs. Its defaults are variables, because flags would override the container's ETCD_… and QUORATE_… variables.
-# Data in /var/lib/quorate wins: earlier images stored it there whatever the variables said.
-# With USE_CONTAINER_NAME, a node or web app is named after its Compose container, such as quorate-kv-node-1, instead of the
-# container's ID. Only Docker's DNS server knows that name. A name without a replica number may not be unique, and is ignored.
-# The scripts are written here, because the context of a prebuilt binary has no other file.
-RUN cd /usr/local/bin \
-    && for link in kv-client kv-node loadbalancer webapp etcd etcdctl; do ln -s quorate $link; done \
-    && printf '%s\n' '#!/bin/sh' \
-        '[ -n "${USE_CONTAINER_NAME:-}" ] || exec uname -n' \
-        'address=$(getent -s files hosts "$(uname -n)")' \
-        'found=$(timeout 2 getent -s dns hosts "${address%% *}")' \
-        'echo "${found##* }" | cut -d . -f 1 | grep -E "[a-z][-_][0-9]+$" || uname -n' >instance-name \
-    && printf '%s\n' '#!/bin/sh' \
-        'case ${USE_CONTAINER_NAME:+${1:-}} in' \
-        '    node) export QUORATE_NAME="${QUORATE_NAME:-${ETCD_NAME:-$(instance-name)}}" ;;' \
-        '    web) export QUORATE_HOST_NAME="${QUORATE_HOST_NAME:-$(instance-name)}" ;;' \
-        'esac' \
-        'case ${1:-} in quorate | kv-client | kv-node | loadbalancer | webapp | etcd | etcdctl | /usr/local/bin/*) exec "$@" ;; esac' \
-        '[ $# = 0 ] || exec quorate "$@"' \
-        'export ETCD_DATA_DIR="${ETCD_DATA_DIR:-/var/lib/quorate}"' \
-        'export ETCD_LISTEN_CLIENT_URLS="${ETCD_LISTEN_CLIENT_URLS:-http://0.0.0.0:2379}"' \
-        'export ETCD_LISTEN_PEER_URLS="${ETCD_LISTEN_PEER_URLS:-http://0.0.0.0:2380}"' \
-        '[ ! -e /var/lib/quorate/identity.json ] && [ ! -e /var/lib/quorate/identity.copy ] || exec quorate node --data-dir /var/lib/quorate' \
-        'exec quorate node' >entrypoint \
-    && chmod 0755 entrypoint instance-name
+COPY --from=builder /out/bin/ /usr/local/bin/
+# `--version` fails the build if the binary cannot run here. If the context lacked the scripts of
+# deploy/docker, the binary provides them.
+RUN set -e; cd /usr/local/bin; quorate --version; \
+    for link in kv-client kv-node loadbalancer webapp etcd etcdctl; do ln -s quorate $link; done; \
+    for script in entrypoint instance-name; do [ -e $script ] || quorate --image-script $script >$script; done; \
+    chmod 0755 entrypoint instance-name
 # Owned by the user that runs the servers. New volumes that are mounted here get the same owner.
 COPY --from=builder --chown=10001:10001 /out/data /var/lib/quorate
 USER 10001:10001

@@ -2,6 +2,7 @@
 # only on localhost: QUORATE_BIND=0.0.0.0 opens it to other machines.
 #
 #   docker compose up                       three nodes; prints the addresses of the form and the console once they work
+#   scripts/image && QUORATE_IMAGE=quorate:demo docker compose up    the same, without a release build
 #   docker compose scale kv-node=5          two more: they find the cluster and join it
 #   docker compose scale kv-node=3          two fewer: they leave it
 #   docker compose scale webapp=3           one more web app; the nodes stay as they are
@@ -79,6 +80,7 @@ services:
     <<: *quorate
     environment:
       QUORATE_CONSOLE_PORT: ${QUORATE_KV_PORT:-2379}
+      QUORATE_SITE_PORT: ${QUORATE_HTTP_PORT:-8080}
       # NAME:PASSWORD, if authentication is enabled: see docs/operating/authentication.md.
       QUORATE_USER: ${QUORATE_BALANCER_USER:-}
     command:
