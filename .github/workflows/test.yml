@@ -43,7 +43,7 @@ jobs:
         with:
           init-shell: none
       - uses: Swatinem/rust-cache@v2
-      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" scripts/test setup structure licences deploy long containers kubernetes docs manual
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" scripts/test setup structure licences deploy slow long containers kubernetes docs manual
       # Otherwise the cache could not be saved.
       - run: sudo chown -R "$USER" target ~/.cargo
 
@@ -60,7 +60,7 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: cargo check --workspace --locked
 
-  # Most tests need Linux. These are the tests of what touches the disk, and README's first steps.
+  # README's demo and test command. The other tests need Linux, and these runners have no Docker.
   macos:
     runs-on: macos-15
     timeout-minutes: 60
@@ -68,4 +68,4 @@ jobs:
       - uses: actions/checkout@v4
       - uses: Swatinem/rust-cache@v2
       - run: scripts/try-demo "$(scripts/build)"
-      - run: cargo test --locked --lib -p kv-wal -p kv-store -p kv-backup
+      - run: scripts/test quick
