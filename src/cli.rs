@@ -4,10 +4,13 @@
 //! word of a command line selects the parser. If this program is called through a link named `kv-node`, `kv-client`,
 //! `loadbalancer` or `webapp`, it behaves like that program. As `etcd`, it is a node, and as `etcdctl`, the client.
 
+#[cfg(test)]
+mod typo_tests;
+
 use std::ffi::OsString;
 use std::path::Path;
 
-use clap::{Arg, Command, CommandFactory, Parser, Subcommand};
+use clap::{Arg, Command, CommandFactory, Parser, Subcommand, error::ErrorKind};
 use kv_cli::internals::Cli;
 use kv_node::cli::like_etcd;
 use kv_process::{errln, outln, settings};
@@ -91,6 +94,8 @@ pub(crate) struct Server<A: clap::Args> {
 pub(crate) const NODE: &str = "node";
 /// Our commands that have the client's global flags.
 const WITH_CLIENT_FLAGS: [&str; 2] = ["announce", "services"];
+/// The first words that ask for help.
+const HELP_WORDS: [&str; 3] = ["help", "--help", "-h"];
 /// Names of links to this program, and the commands that they run.
 const LINKS: [(&str, &str); 4] = [
     ("etcd", NODE),
@@ -100,12 +105,17 @@ const LINKS: [(&str, &str); 4] = [
 ];
 /// The name of a link that provides only the client's commands.
 const CLIENT: &str = "kv-client";
+/// The name of a link that behaves like etcd's client.
+const ETCDCTL: &str = "etcdctl";
 
 /// The arguments of this process, starting with the command that its name stands for.
 fn arguments() -> Vec<OsString> {
     let mut arguments: Vec<OsString> = std::env::args_os().collect();
     let link = LINKS.iter().find(|(name, _)| is_called(&arguments, name));
-    if let Some((_, command)) = link {
+    let wants_completion = arguments.get(1).is_some_and(|word| word == "completion");
+    if let Some((_, command)) = link
+        && !wants_completion
+    {
         arguments.insert(1, command.into());
     }
     arguments
@@ -113,7 +123,7 @@ fn arguments() -> Vec<OsString> {
 
 /// Whether this program was called through a link named `etcdctl`.
 pub(crate) fn is_etcdctl() -> bool {
-    is_called(&arguments(), "etcdctl")
+    is_called(&arguments(), ETCDCTL)
 }
 
 fn is_called(arguments: &[OsString], name: &str) -> bool {
@@ -138,30 +148,72 @@ pub(crate) fn parse() -> Invocation {
         outln!("{link} {}", version::text());
         std::process::exit(0);
     }
-    let is_client = is_called(&arguments, CLIENT);
-    if !is_client {
+
+    let program = client_name(&arguments).unwrap_or(PROGRAM);
+    if program != CLIENT {
         put_command_first(&mut arguments);
     }
+
+    let wants_help = arguments
+        .get(1)
+        .is_some_and(|word| HELP_WORDS.iter().any(|help| word == help));
+    let is_client = program == CLIENT || (program == ETCDCTL && wants_help);
     if !is_client && is_own(arguments.get(1)) {
         let mut warnings = Vec::new();
         let command = parse_own(&arguments, &mut warnings);
         return Invocation::Own(Box::new(command), warnings);
     }
-    let program = if is_client { CLIENT } else { PROGRAM };
-    match Cli::read(program, &version::text(), &arguments) {
-        Ok(line) => Invocation::Client(Box::new(line)),
-        // Unknown words are compared with all commands, so that the hint names the most similar one.
-        Err(error) if error.kind() == clap::error::ErrorKind::InvalidSubcommand && !is_client => {
-            match whole().try_get_matches_from(&arguments) {
-                Ok(_) => error.exit(),
-                Err(better) => better.exit(),
-            }
-        }
-        Err(error) => {
-            Cli::mark_rejected_restore(&arguments);
-            usage::exit(&command(), &error)
-        }
+
+    let line = parse_client(program, &arguments);
+    match line.completion_shell() {
+        Some(shell) => Invocation::Own(Box::new(OwnCommand::Completion { shell }), Vec::new()),
+        None => Invocation::Client(Box::new(line)),
     }
+}
+
+/// The name of the link, if it stands for the client.
+fn client_name(arguments: &[OsString]) -> Option<&'static str> {
+    [CLIENT, ETCDCTL]
+        .into_iter()
+        .find(|name| is_called(arguments, name))
+}
+
+fn parse_client(program: &str, arguments: &[OsString]) -> Cli {
+    let mut error = match Cli::read(program, &version::text(), arguments) {
+        Ok(line) => return line,
+        Err(error) => error,
+    };
+
+    // An unknown word may be a misspelling of one of our own commands, which the client does not know.
+    if program == PROGRAM
+        && error.kind() == ErrorKind::InvalidSubcommand
+        && let Err(better) = whole().try_get_matches_from(arguments)
+        && better.kind() == ErrorKind::InvalidSubcommand
+    {
+        error = Cli::with_safe_suggestions(better, &whole(), &arguments[1..]);
+    }
+
+    Cli::mark_rejected_restore(arguments);
+    usage::exit(&command(), &error)
+}
+
+/// The commands and flags that a shell should complete for the name under which this program was called.
+pub(crate) fn for_completion() -> Command {
+    let arguments = arguments();
+    if let Some(name) = client_name(&arguments) {
+        return Cli::parser(name);
+    }
+
+    let whole = whole();
+    if let Some((name, command)) = LINKS.into_iter().find(|(name, _)| is_called(&arguments, name))
+        && let Some(server) = whole.find_subcommand(command)
+    {
+        return server.clone().name(name);
+    }
+
+    // The client's flags can come before its commands, but servers must not inherit them.
+    let client = Cli::parser(PROGRAM);
+    whole.args(client.get_arguments().map(|flag| flag.clone().global(false)))
 }
 
 /// The name of the link, if it is asked for its version. Its subcommand has no such flag, except for a node, which answers like etcd.
@@ -190,7 +242,8 @@ fn is_own(word: Option<&OsString>) -> bool {
     let Some(word) = word.and_then(|word| word.to_str()) else {
         return true;
     };
-    matches!(word, "help" | "--help" | "-h" | "--version" | "-V")
+    HELP_WORDS.contains(&word)
+        || matches!(word, "--version" | "-V")
         || Own::command().find_subcommand(word).is_some()
 }
 
@@ -238,7 +291,7 @@ fn parse_own(arguments: &[OsString], warnings: &mut Vec<String>) -> OwnCommand {
     // A node needs its name as it is written, to find the directory that a release before 0.1.2 has named after it.
     let is_setting = |arg: &Arg| !(is_node && arg.get_id() == "name");
     // Parses with all commands, so that the help contains the client's. Only ours can get here.
-    let parser = whole();
+    let parser = Cli::with_concise_help(whole());
     #[cfg(feature = "demo")]
     let parser = with_fault_help(parser, &arguments);
     let matches = match settings::matches(parser, &arguments, is_setting, &mut |warning| {
@@ -248,7 +301,8 @@ fn parse_own(arguments: &[OsString], warnings: &mut Vec<String>) -> OwnCommand {
         Err(error) => {
             // The warnings may explain why a flag is missing.
             warnings.iter().for_each(|warning| errln!("{warning}"));
-            usage::exit(&command(), &error)
+            let words = arguments.get(1..).unwrap_or_default();
+            usage::exit(&command(), &Cli::with_safe_suggestions(error, &whole(), words))
         }
     };
     match <Own as clap::FromArgMatches>::from_arg_matches(&matches) {

@@ -12,6 +12,7 @@ mod cli;
 mod demo;
 mod health;
 mod http_get;
+mod image_scripts;
 mod logging;
 #[cfg(test)]
 mod reference;
@@ -33,6 +34,9 @@ use usage::Usage;
 
 fn main() -> ExitCode {
     if let Some(code) = loadbalancer::commands::announce::run_helper() {
+        return code;
+    }
+    if let Some(code) = image_scripts::print_if_requested() {
         return code;
     }
     let mut invocation = cli::parse();
@@ -150,7 +154,7 @@ async fn run(command: OwnCommand, warnings: Vec<String>) -> anyhow::Result<ExitC
         }
         OwnCommand::Health(args) => return Ok(health::run(args).await),
         OwnCommand::Completion { shell } => {
-            let script = kv_cli::internals::completion(shell, cli::whole());
+            let script = kv_cli::internals::Cli::completion(shell, cli::for_completion());
             kv_process::output::print(script).context("cannot write to standard output")?;
         }
     }

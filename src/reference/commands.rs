@@ -6,7 +6,8 @@ use super::markdown::{NOTICE, block, code, paragraphs, table, text};
 use super::{descendants, documented, notes, path, usage};
 
 const INTRODUCTION: &str = "\
-`quorate COMMAND --help` and `man quorate-COMMAND` show the same texts. A flag takes precedence over its [variable](variables.md).
+`man quorate-COMMAND` shows the same texts, and `quorate COMMAND --help` a summary.
+A flag takes precedence over its [variable](variables.md).
 A node also accepts `--config-file` and [etcd's other flags](etcd-flags.md). See also [exit codes](errors.md#exit-codes) and the
 [accepted forms of values](input.md).";
 
@@ -154,6 +155,8 @@ fn names(arg: &Arg) -> String {
         Some(short) => format!("-{short}, {long}"),
         None => long,
     }];
+    let short_aliases = arg.get_all_short_aliases().unwrap_or_default();
+    names.extend(short_aliases.iter().map(|alias| format!("-{alias}")));
     let aliases = arg.get_all_aliases().unwrap_or_default();
     names.extend(aliases.iter().map(|alias| format!("--{alias}")));
     names.extend(arg.get_env().map(|name| name.display().to_string()));

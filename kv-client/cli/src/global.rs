@@ -1,5 +1,7 @@
 //! The global flags: connection and output.
 
+pub(crate) mod output_alias;
+
 use std::ops::Deref;
 use std::time::Duration;
 
@@ -15,14 +17,17 @@ use kv_client::{Client, Config, Credentials, Error, internals::client_with};
 
 /// All global flags. A new one is a field here, because [`GlobalArgs`] is released and cannot grow.
 #[derive(Clone, Debug, clap::Args)]
+#[command(mut_args = output_alias::add)]
 pub struct Global {
     #[command(flatten)]
     pub(crate) released: GlobalArgs,
-    /// Print keys and values as \x6b\x31, and IDs in hexadecimal, where etcdctl does
+    /// Print keys, values and IDs in hexadecimal
+    #[arg(long_help = r"Print keys and values as \x6b\x31, and IDs in hexadecimal, where etcdctl does")]
     #[arg(long, global = true, hide_short_help = true, env = "ETCDCTL_HEX")]
     #[arg(help_heading = "Connection and output")]
     pub(crate) hex: bool,
-    /// Log connections and their frames to standard error
+    /// Log connections to standard error
+    #[arg(long_help = "Log connections and their frames to standard error")]
     #[arg(long, global = true, hide_short_help = true, env = "ETCDCTL_DEBUG")]
     #[arg(help_heading = "Connection and output")]
     pub(crate) debug: bool,
@@ -85,19 +90,26 @@ impl Global {
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Connection and output")]
 pub struct GlobalArgs {
-    /// Servers, each HOST:PORT, http://HOST:PORT or https://HOST:PORT; the others are tried if the first one fails
+    /// Servers
+    #[arg(
+        long_help = "Servers, each HOST:PORT, http://HOST:PORT or https://HOST:PORT; the others are \
+        tried if the first one fails"
+    )]
     #[arg(long, global = true, value_delimiter = ',', value_name = "HOST:PORT,...")]
     #[arg(env = "ETCDCTL_ENDPOINTS", default_value = "127.0.0.1:2379")]
     pub endpoints: Vec<String>,
-    /// Timeout for opening a connection
+    /// Timeout for connecting
+    #[arg(long_help = "Timeout for opening a connection")]
     #[arg(long, global = true, value_name = "TIME", value_parser = parse_duration)]
     #[arg(env = "ETCDCTL_DIAL_TIMEOUT", default_value = "2s")]
     pub dial_timeout: Duration,
-    /// Timeout of a request, including retries
+    /// Timeout of a request
+    #[arg(long_help = "Timeout of a request, including retries")]
     #[arg(long, global = true, value_name = "TIME", value_parser = parse_duration)]
     #[arg(env = "ETCDCTL_COMMAND_TIMEOUT", default_value = "5s")]
     pub command_timeout: Duration,
-    /// User to authenticate as; prompts for the password if it is missing
+    /// User to log in as
+    #[arg(long_help = "User to authenticate as; prompts for the password if it is missing")]
     #[arg(id = "as_user", long = "user", global = true, value_name = "NAME[:PASSWORD]")]
     #[arg(env = "ETCDCTL_USER", hide_env_values = true)]
     pub user: Option<String>,
@@ -106,7 +118,11 @@ pub struct GlobalArgs {
     #[arg(env = "ETCDCTL_PASSWORD", hide_env_values = true)]
     #[arg(allow_hyphen_values = true)]
     pub password: Option<String>,
-    /// Output format [default: simple; table for status, member list, cluster, snapshot and bench]
+    /// simple, table, json, fields or protobuf
+    #[arg(
+        long_help = "Output format [default: simple; table for status, member list, cluster, \
+        snapshot and bench]"
+    )]
     #[arg(
         short = 'w',
         long,
@@ -145,7 +161,7 @@ pub enum WriteOut {
     Simple,
     /// A table with headings
     Table,
-    /// One line of JSON; --help describes it at the end
+    /// One line of JSON, as in etcdctl
     Json,
     /// One line per field
     Fields,

@@ -2,10 +2,15 @@
 //!
 //! The texts contain the name of the running program, because the `quorate` binary has the same commands.
 
+pub(crate) mod completion;
+pub(crate) mod concise;
+pub(crate) mod suggestions;
+
 use clap::{Arg, Command, CommandFactory};
 
 use super::args::Cli;
-use super::program::OWN_NAME;
+use super::global::output_alias;
+use super::program::{ETCDCTL, OWN_NAME};
 
 /// The exit codes in short, for `-h`.
 const EXIT_CODES_SHORT: &str = "\
@@ -43,10 +48,7 @@ const EXAMPLES: &str = "\
 Examples:
   kv-client put greeting hello
   kv-client get greeting --print-value-only
-  kv-client get app/ --prefix --keys-only -w json
-  kv-client watch app/ --prefix
-  kv-client lock backup -- ./backup.sh
-  kv-client status --endpoints 127.0.0.1:12379";
+  kv-client history greeting";
 
 /// The text at the end of a program's `-h`.
 #[must_use]
@@ -69,10 +71,36 @@ fn of_program(text: &str, program: &str) -> String {
 }
 
 impl Cli {
+    /// Shortens the help of a program for the terminal.
+    #[must_use]
+    pub fn with_concise_help(program: Command) -> Command {
+        concise::with_concise_help(program)
+    }
+
+    /// Replaces the suggestions in an error that `program` has returned for `words`.
+    #[must_use]
+    pub fn with_safe_suggestions(
+        error: clap::Error,
+        program: &Command,
+        words: &[std::ffi::OsString],
+    ) -> clap::Error {
+        suggestions::with_safe_suggestions(error, program, words)
+    }
+
+    /// The completion script of a command for a shell.
+    #[must_use]
+    pub fn completion(shell: clap_complete::Shell, command: Command) -> Vec<u8> {
+        completion::completion(shell, command)
+    }
+
     /// The parser under a program's name.
     #[must_use]
     pub fn parser(program: &str) -> Command {
-        named(Cli::command(), program)
+        let parser = named(Cli::command(), program);
+        if program == ETCDCTL {
+            return parser.mut_args(output_alias::remove);
+        }
+        parser
     }
 }
 

@@ -5,6 +5,7 @@ use std::{any::TypeId, ffi::OsString, path::PathBuf};
 use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches, error::ErrorKind};
 use kv_process::{errln, settings};
 
+use super::help::{concise::with_concise_help, suggestions::with_safe_suggestions};
 use super::{args::Cli, groups::with_grouped_help, program::OWN_NAME, snapshot::rejected};
 
 impl Cli {
@@ -13,7 +14,7 @@ impl Cli {
     /// # Errors
     /// If the command line is invalid, or asks for help.
     pub fn read(program: &str, version: &str, arguments: &[OsString]) -> Result<Cli, clap::Error> {
-        let parser = with_grouped_help(Cli::parser(program)).version(version.to_owned());
+        let parser = with_concise_help(with_grouped_help(Cli::parser(program))).version(version.to_owned());
         Cli::from_arg_matches(&matches(&parser, arguments)?)
     }
 
@@ -31,7 +32,7 @@ pub(super) fn matches(parser: &clap::Command, arguments: &[OsString]) -> Result<
     let mut warnings = misspelled_variables();
     let matches = in_either_order(parser, arguments, &mut warnings);
     warnings.iter().for_each(|warning| errln!("warning: {warning}"));
-    matches
+    matches.map_err(|error| with_safe_suggestions(error, parser, arguments.get(1..).unwrap_or_default()))
 }
 
 /// As with etcdutl, the flags of `snapshot restore` can come before these words; Kubernetes' guide puts `--data-dir` there.

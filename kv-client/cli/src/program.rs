@@ -15,6 +15,9 @@ use super::interrupts::Interrupts;
 /// The program's name in the texts of this crate. It is replaced by that of the running program.
 pub(super) const OWN_NAME: &str = "kv-client";
 
+/// The name under which the client behaves like etcd's.
+pub(super) const ETCDCTL: &str = "etcdctl";
+
 /// The program with the commands of a node.
 pub(super) const NODE_PROGRAM: &str = "quorate";
 

@@ -23,6 +23,7 @@ use super::{
     commands::Outcome,
     exit::{Exit, Failure},
     global::Global,
+    help::{concise::with_concise_help, suggestions::with_safe_suggestions},
     lines::{Lines, SharedStdin},
     words::{self, shell},
 };
@@ -144,7 +145,7 @@ impl Commands {
     /// Creates the commands. These flags are added to each of them.
     pub(crate) fn new(flags: Vec<OsString>) -> Commands {
         Commands {
-            parser: with_grouped_help(Cli::parser(PROMPT)).no_binary_name(true),
+            parser: with_concise_help(with_grouped_help(Cli::parser(PROMPT))).no_binary_name(true),
             flags,
         }
     }
@@ -161,10 +162,11 @@ impl Commands {
             Some(_) => {}
         }
         let texts = words.iter().map(|word| OsString::from(&word.text));
+        let arguments: Vec<_> = self.flags.iter().cloned().chain(texts).collect();
         let parsed = self
             .parser
             .clone()
-            .try_get_matches_from(self.flags.iter().cloned().chain(texts))
+            .try_get_matches_from(&arguments)
             .and_then(|matches| Cli::from_arg_matches(&matches));
         match parsed {
             Ok(line) if has_doubtful_value(&line, &words) => Line::Wrong(DOUBTFUL.to_owned()),
@@ -172,7 +174,7 @@ impl Commands {
                 Line::Wrong("bench kube does not run at the prompt".to_owned())
             }
             Ok(line) => Line::Command(Box::new(line)),
-            Err(error) => Line::Usage(error),
+            Err(error) => Line::Usage(with_safe_suggestions(error, &self.parser, &arguments)),
         }
     }
 
@@ -268,7 +270,8 @@ impl Words {
         let flags = command
             .get_arguments()
             .chain(self.0.get_arguments().filter(|argument| argument.is_global_set()))
-            .filter_map(|argument| Some(format!("--{}", argument.get_long()?)));
+            .flat_map(|argument| argument.get_long_and_visible_aliases().unwrap_or_default())
+            .map(|long| format!("--{long}"));
         let mut found: Vec<String> = if last.starts_with('-') {
             flags.filter(|name| name.starts_with(last)).collect()
         } else {

@@ -8,7 +8,8 @@ use kv_client::Tls;
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Connection and output")]
 pub struct TlsArgs {
-    /// CA certificates for verifying servers [default: the system's]
+    /// CA certificates for verifying servers
+    #[arg(long_help = "CA certificates for verifying servers [default: the system's]")]
     #[arg(long, global = true, value_name = "FILE", env = "ETCDCTL_CACERT")]
     pub cacert: Option<PathBuf>,
     /// Certificate to present to servers
@@ -29,7 +30,8 @@ pub struct TlsArgs {
         env = "ETCDCTL_KEY"
     )]
     pub key: Option<PathBuf>,
-    /// Accept any server certificate; for tests only
+    /// Do not verify servers; for tests only
+    #[arg(long_help = "Accept any server certificate; for tests only")]
     #[arg(long, global = true, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY")]
     pub insecure_skip_tls_verify: bool,
 }

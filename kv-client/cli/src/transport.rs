@@ -15,37 +15,50 @@ use super::{
 /// By default, etcd closes connections that are pinged more often than every 5 s. Its own client raises shorter intervals too.
 const KEEP_ALIVE_INTERVAL_MIN: Duration = Duration::from_secs(6);
 
-/// Flags that only `--help` lists. `None` stands for the default.
+/// Flags that few users need. `None` stands for the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 #[command(next_help_heading = "Connection and output")]
 pub(crate) struct TransportArgs {
-    /// If false, endpoints without a scheme use TLS [default: true]
+    /// If false, use TLS by default
+    #[arg(long_help = "If false, endpoints without a scheme use TLS [default: true]")]
     #[arg(long, global = true, hide_short_help = true, value_name = "BOOL")]
     #[arg(env = "ETCDCTL_INSECURE_TRANSPORT", action = ArgAction::Set)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     insecure_transport: Option<bool>,
-    /// Ping a server that is silent for this long during a request, at least 6s; 0 disables pings [default: 6s]
+    /// Ping a server that is silent for this long
+    #[arg(
+        long_help = "Ping a server that is silent for this long during a request, at least 6s; 0 \
+        disables pings [default: 6s]"
+    )]
     #[arg(long, global = true, hide_short_help = true, value_name = "TIME")]
     #[arg(env = "ETCDCTL_KEEPALIVE_TIME", value_parser = parse_duration_or_zero)]
     keepalive_time: Option<Duration>,
-    /// Close a connection if a ping is not answered within this time [default: 4s]
+    /// Timeout of a ping
+    #[arg(long_help = "Close a connection if a ping is not answered within this time [default: 4s]")]
     #[arg(long, global = true, hide_short_help = true, value_name = "TIME")]
     #[arg(env = "ETCDCTL_KEEPALIVE_TIMEOUT", value_parser = parse_duration_or_zero)]
     keepalive_timeout: Option<Duration>,
-    /// Maximum size of a gRPC request; 0 leaves the limit to the server
+    /// Maximum size of a request
+    #[arg(long_help = "Maximum size of a gRPC request; 0 leaves the limit to the server")]
     #[arg(long, global = true, hide_short_help = true, value_name = "BYTES")]
     #[arg(env = "ETCDCTL_MAX_REQUEST_BYTES")]
     max_request_bytes: Option<usize>,
-    /// Maximum size of a response to get; 0 for no limit
+    /// Maximum size of a response to get
+    #[arg(long_help = "Maximum size of a response to get; 0 for no limit")]
     #[arg(long, global = true, hide_short_help = true, value_name = "BYTES")]
     #[arg(env = "ETCDCTL_MAX_RECV_BYTES")]
     max_recv_bytes: Option<usize>,
-    /// Token to send instead of logging in with --user
+    /// Token to send instead of logging in
+    #[arg(long_help = "Token to send instead of logging in with --user")]
     #[arg(long, global = true, hide_short_help = true, value_name = "TOKEN")]
     #[arg(env = "ETCDCTL_AUTH_JWT_TOKEN", hide_env_values = true, value_parser = parse_token)]
     #[arg(allow_hyphen_values = true)]
     auth_jwt_token: Option<HeaderValue>,
-    /// Domain whose SRV records (_etcd-client._tcp, _etcd-client-ssl._tcp) replace --endpoints
+    /// Find servers in this domain's SRV records
+    #[arg(
+        long_help = "Domain whose SRV records (_etcd-client._tcp, _etcd-client-ssl._tcp) replace \
+        --endpoints"
+    )]
     #[arg(
         short = 'd',
         long,
@@ -55,11 +68,13 @@ pub(crate) struct TransportArgs {
     )]
     #[arg(env = "ETCDCTL_DISCOVERY_SRV")]
     discovery_srv: Option<String>,
-    /// Suffix of those records, as in _etcd-client-NAME._tcp
+    /// Suffix of those records
+    #[arg(long_help = "Suffix of those records, as in _etcd-client-NAME._tcp")]
     #[arg(long, global = true, hide_short_help = true, value_name = "NAME")]
     #[arg(env = "ETCDCTL_DISCOVERY_SRV_NAME")]
     discovery_srv_name: Option<String>,
-    /// If false, only records with TLS are used [default: true]
+    /// If false, use only records with TLS
+    #[arg(long_help = "If false, only records with TLS are used [default: true]")]
     #[arg(long, global = true, hide_short_help = true, value_name = "BOOL")]
     #[arg(env = "ETCDCTL_INSECURE_DISCOVERY", action = ArgAction::Set)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]

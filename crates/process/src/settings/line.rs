@@ -122,12 +122,11 @@ impl<'a> Line<'a> {
     fn short(&mut self, letters: &str, rest: &mut Rest<'_>) {
         let mut letters = letters.chars();
         while let Some(letter) = letters.next() {
-            let Some(arg) = self
-                .flags
-                .iter()
-                .copied()
-                .find(|arg| arg.get_short() == Some(letter))
-            else {
+            let is_named = |arg: &&Arg| {
+                arg.get_short() == Some(letter)
+                    || arg.get_all_short_aliases().unwrap_or_default().contains(&letter)
+            };
+            let Some(arg) = self.flags.iter().copied().find(is_named) else {
                 return;
             };
             self.given.push(arg.get_id());

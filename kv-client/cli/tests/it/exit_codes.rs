@@ -290,7 +290,7 @@ async fn a_bench_stops_filling_a_store_that_is_full() {
 
 #[tokio::test]
 async fn the_help_names_every_exit_code() {
-    let output = run("127.0.0.1:1", &["--help"], "").await;
+    let output = run("127.0.0.1:1", &["help", "options"], "").await;
     let help = String::from_utf8(output.stdout).unwrap();
     for code in 0..=7 {
         assert!(help.contains(&format!("\n  {code}  ")), "{code}: {help}");

@@ -1,0 +1,76 @@
+//! `-o` and `--output`, kubectl's names for `--write-out`.
+//!
+//! They are not part of the released `GlobalArgs`, because a program that includes it may have its own `-o`.
+
+use clap::{Arg, Command};
+
+const WRITE_OUT: &str = "write_out";
+const SHORT: char = 'o';
+const LONG: &str = "output";
+
+/// Adds the aliases if `flag` is `--write-out`.
+pub(super) fn add(flag: Arg) -> Arg {
+    if flag.get_id() != WRITE_OUT {
+        return flag;
+    }
+    flag.visible_short_alias(SHORT).visible_alias(LONG)
+}
+
+/// Reverses [`add`].
+pub(crate) fn remove(flag: Arg) -> Arg {
+    if flag.get_id() != WRITE_OUT {
+        return flag;
+    }
+    flag.short_alias(None).alias(None)
+}
+
+/// Turns the aliases into a separate flag. The result is for listing flags, not for parsing them.
+pub(crate) fn separate(command: Command) -> Command {
+    let has_aliases = |flag: &&Arg| flag.get_id() == WRITE_OUT && flag.get_all_aliases().is_some();
+    let Some(write_out) = command.get_arguments().find(has_aliases).cloned() else {
+        return command;
+    };
+
+    let output = remove(write_out).id(LONG).short(SHORT).long(LONG);
+    command
+        .mut_args(remove)
+        .arg(output.help("The same as --write-out"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::OsString;
+
+    use crate::{WriteOut, args::Cli};
+
+    fn format_of(line: &str) -> Result<Option<WriteOut>, clap::Error> {
+        let words: Vec<_> = line.split(' ').map(OsString::from).collect();
+        Ok(Cli::read(words[0].to_str().unwrap(), "1", &words)?
+            .global
+            .write_out)
+    }
+
+    #[test]
+    fn every_form_works_anywhere_except_in_etcdctl() {
+        for flag in ["-o json", "-ojson", "-o=json", "--output json", "--output=json"] {
+            for line in [format!("{flag} get k"), format!("member list {flag}")] {
+                assert_eq!(
+                    format_of(&format!("kv-client {line}")).unwrap(),
+                    Some(WriteOut::Json)
+                );
+                assert!(format_of(&format!("etcdctl {line}")).is_err(), "{line}");
+            }
+        }
+    }
+
+    #[test]
+    fn values_and_other_programs_keep_their_words() {
+        for line in [
+            "q lock l kubectl get pods -o json",
+            "q watch k -- curl -o json",
+            "q put k -- -ojson",
+        ] {
+            assert_eq!(format_of(line).unwrap(), None, "{line}");
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! Completion scripts for shells.
+
+use clap::Command;
+use clap_complete::Shell;
+
+use crate::args::{Action, Cli};
+use crate::global::output_alias;
+
+/// The completion script of a command for a shell.
+#[must_use]
+pub(crate) fn completion(shell: Shell, command: Command) -> Vec<u8> {
+    let name = command.get_name().to_owned();
+    match shell {
+        Shell::Bash => bash_script(command, &name),
+        // The script skips flags to find the subcommand, but does not recognize their aliases there.
+        Shell::Fish => generate(shell, output_alias::separate(command), &name),
+        _ => generate(shell, command, &name),
+    }
+}
+
+/// clap_complete escapes a hyphen in the program's name in two different ways, so that no subcommand matches
+/// (clap-rs/clap#6421). The real name therefore appears only where the script registers itself.
+fn bash_script(command: Command, name: &str) -> Vec<u8> {
+    let identifier = name.replace('-', "_");
+    let script = generate(Shell::Bash, command, &identifier);
+
+    let registration = |program: &str| format!(" -o default {program}\n");
+    String::from_utf8_lossy(&script)
+        .replace(&registration(&identifier), &registration(name))
+        .into_bytes()
+}
+
+fn generate(shell: Shell, mut command: Command, name: &str) -> Vec<u8> {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut command, name, &mut script);
+    script
+}
+
+impl Cli {
+    /// The shell, if the command is `completion`.
+    #[must_use]
+    pub fn completion_shell(&self) -> Option<Shell> {
+        match self.action {
+            Some(Action::Completion { shell }) => Some(shell),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! Which commands and flags can destroy data, interrupt service or weaken security.
+
+/// Listing the safe commands means that a new one is not suggested until somebody has judged it.
+const SAFE_COMMANDS: &str = "\
+    get, ls, edit, watch, history, export, lock, elect, status, top, health, services, repl, completion, \
+    version, demo, node, balancer, web, announce, certs, alarm list, archive list, archive verify, \
+    auth status, cluster autopilot, endpoint hashkv, endpoint health, endpoint status, lease grant, \
+    lease keep-alive, lease list, lease timetolive, member list, role add, role get, role list, \
+    snapshot save, snapshot status, user add, user get, user list";
+
+/// Words that mark a flag as one that overrides a safeguard.
+const OVERRIDES: [&str; 7] = ["force", "yes", "unsafe", "insecure", "skip", "allow", "without"];
+
+const DANGEROUS_FLAGS: [&str; 12] = [
+    "--abandon",
+    "--all-parts",
+    "--auto-compact",
+    "--auto-defrag",
+    "--clean",
+    "--cutover",
+    "--ephemeral",
+    "--leave-on-terminate",
+    "--lost",
+    "--mark-compacted",
+    "--no-password",
+    "--prune",
+];
+
+/// `path` is the command without the program's name, such as `member list`.
+pub(super) fn is_safe_command(path: &str) -> bool {
+    SAFE_COMMANDS.split(", ").any(|safe| safe == path)
+}
+
+pub(super) fn is_dangerous_flag(flag: &str) -> bool {
+    DANGEROUS_FLAGS.contains(&flag) || flag.split('-').any(|word| OVERRIDES.contains(&word))
+}
+
+/// Such a flag is dangerous if its command is.
+pub(super) fn selects_more_keys(flag: &str) -> bool {
+    matches!(flag, "--prefix" | "--from-key" | "--range" | "--glob" | "--all")
+}

@@ -1,0 +1,41 @@
+//! Commands that people know from shells, Redis, Consul, kubectl and etcd v2.
+
+use clap::Command;
+
+/// Typed words, and our commands with the same meaning. The first one that exists in the group applies.
+const HABITS: [(&str, &[&str]); 15] = [
+    (
+        "remove rm rmdir del delete erase unset unlink drop",
+        &["del", "delete", "remove", "revoke"],
+    ),
+    (
+        "cat show read print view fetch describe inspect get",
+        &["get", "timetolive", "list", "status"],
+    ),
+    ("ls list dir find scan search tree", &["ls", "list"]),
+    ("put set write store update", &["put", "update"]),
+    ("add create new insert mk touch", &["put", "add", "grant", "save"]),
+    ("info ping health", &["status", "get", "timetolive", "list"]),
+    ("tail follow subscribe monitor", &["watch"]),
+    ("log diff blame", &["history"]),
+    ("vi vim nano patch", &["edit"]),
+    ("members nodes peers", &["member list"]),
+    ("backup save", &["snapshot save", "save"]),
+    ("restore", &["snapshot"]),
+    ("dump", &["export"]),
+    ("ttl expire", &["lease", "timetolive"]),
+    ("renew", &["lease keep-alive", "keep-alive"]),
+];
+
+/// The command below `parent` that `typed` means, with its path from there.
+pub(super) fn meant<'a>(parent: &'a Command, typed: &str) -> Option<(&'static str, &'a Command)> {
+    let (_, paths) = HABITS
+        .iter()
+        .find(|(words, _)| words.split(' ').any(|word| word == typed))?;
+    paths.iter().find_map(|path| {
+        let command = path
+            .split(' ')
+            .try_fold(parent, |command, name| command.find_subcommand(name))?;
+        Some((*path, command))
+    })
+}

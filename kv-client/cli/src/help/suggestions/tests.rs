@@ -1,0 +1,65 @@
+use std::ffi::OsString;
+
+use crate::args::Cli;
+use crate::repl::{Commands, Line};
+
+/// The error for a line on the command line, and at the prompt.
+fn errors(line: &str) -> [String; 2] {
+    let words: Vec<_> = ["q"]
+        .into_iter()
+        .chain(line.split(' '))
+        .map(OsString::from)
+        .collect();
+    let Line::Usage(at_prompt) = Commands::new(vec!["--user".into(), "role".into()]).read(line) else {
+        panic!("the prompt accepts {line}");
+    };
+    [
+        Cli::read("q", "1", &words).unwrap_err().to_string(),
+        at_prompt.to_string(),
+    ]
+}
+
+#[test]
+fn habits_and_typos_get_one_useful_tip() {
+    for (line, tip) in [
+        ("remove k", " del --help': Delete"),
+        ("help remove", " del --help'"),
+        ("-o json --password member cat k", " get --help'"),
+        ("show k", " get --help'"),
+        ("SET k v", " put --help'"),
+        ("backup", " snapshot save --help'"),
+        ("lease show 1", " lease timetolive --help'"),
+        ("user create u", " user add --help'"),
+        ("ptu k v", " put --help'"),
+        ("gte k", "'get'"),
+        ("membr list", "'member'"),
+        ("member lsit", "'list'"),
+        ("get k --prefx", "'--prefix'"),
+        ("--prefix get k", "'get --prefix'"),
+        ("del k --dryrun", "'--dry-run'"),
+        ("put k -1", "'-- -1'"),
+    ] {
+        for error in errors(line) {
+            assert!(error.contains(tip), "{line}: {error}");
+            assert_eq!(error.matches("tip:").count(), 1, "{line}: {error}");
+        }
+    }
+}
+
+#[test]
+fn dangerous_guesses_are_left_out() {
+    for (line, dangerous) in [
+        ("remove k", "recover"),
+        ("compare a b", "compact"),
+        ("auth display", "disable"),
+        ("lease renew 1", "revoke"),
+        ("undo 3 --forc", "--force"),
+        ("--forc undo 3", "--force"),
+        ("del k --prefer", "--prefix"),
+        ("del -r app", "-- -r"),
+    ] {
+        for error in errors(line) {
+            assert!(!error.contains(dangerous), "{line}: {error}");
+        }
+    }
+}

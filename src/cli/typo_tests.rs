@@ -1,0 +1,89 @@
+//! No typo of any command or flag, at any level, gets a dangerous suggestion.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+
+use clap::{Command, error::ContextKind};
+use kv_cli::internals::Cli;
+
+/// Written independently of the lists that the suggestions use.
+const DANGEROUS: &str = "\
+    put set del rm delete txn compact compaction undo revert import migrate recover salvage chaos defrag \
+    move-leader remove update promote revoke restore disarm enable disable passwd perf revoke-role \
+    grant-role revoke-permission grant-permission --force --force-new-cluster --yes --prune --cutover \
+    --abandon --clean --skip-hash-check --unsafe-no-fsync --without-auth --insecure-skip-tls-verify";
+
+fn is_dangerous(word: &str) -> bool {
+    DANGEROUS.split(' ').any(|dangerous| dangerous == word)
+}
+
+/// The word with a letter dropped, doubled, replaced or swapped with the previous one, and its beginnings.
+fn typos(word: &str) -> BTreeSet<String> {
+    let mut typos = BTreeSet::new();
+    for (at, letter) in word.char_indices().filter(|(_, letter)| *letter != '-') {
+        let (before, after) = (&word[..at], &word[at + 1..]);
+        let (start, previous) = before.split_at(at.saturating_sub(1));
+        typos.extend([
+            format!("{before}{after}"),
+            format!("{before}{letter}{letter}{after}"),
+            format!("{before}e{after}"),
+            format!("{start}{letter}{previous}{after}"),
+            format!("{before}{letter}"),
+        ]);
+    }
+    typos.remove(word);
+    typos
+}
+
+/// Lines that end with a typo of a subcommand or of a dangerous flag.
+fn mistyped_lines(command: &Command, path: &str) -> Vec<String> {
+    let names = command
+        .get_subcommands()
+        .flat_map(Command::get_name_and_visible_aliases);
+    // Global flags are the same for every command.
+    let flags = command
+        .get_arguments()
+        .filter(|flag| !flag.is_global_set() || command.get_name() == "get")
+        .filter_map(|flag| Some(format!("--{}", flag.get_long()?)))
+        .filter(|flag| is_dangerous(flag));
+
+    let mistyped = names.flat_map(typos).chain(flags.flat_map(|flag| typos(&flag)));
+    let mut lines: Vec<_> = mistyped.map(|typo| format!("{path} {typo}")).collect();
+    for child in command.get_subcommands() {
+        lines.extend(mistyped_lines(child, &format!("{path} {}", child.get_name())));
+    }
+    lines
+}
+
+fn suggests_danger(error: &clap::Error) -> bool {
+    let text = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    text(ContextKind::SuggestedSubcommand)
+        .split(", ")
+        .any(is_dangerous)
+        || is_dangerous(&text(ContextKind::SuggestedArg))
+        || text(ContextKind::Usage)
+            .split(' ')
+            .any(|word| word.starts_with("--") && is_dangerous(word))
+}
+
+#[test]
+fn no_typo_gets_a_dangerous_suggestion() {
+    let program = super::whole();
+    let mut parser = program.clone();
+    let mut prevented = 0;
+
+    for line in mistyped_lines(&program, "quorate") {
+        let words: Vec<_> = line.split(' ').map(OsString::from).collect();
+        let Err(error) = parser.try_get_matches_from_mut(&words) else {
+            continue;
+        };
+        prevented += usize::from(suggests_danger(&error));
+
+        let error = Cli::with_safe_suggestions(error, &program, &words[1..]);
+        assert!(!suggests_danger(&error), "{line}: {error}");
+    }
+    assert!(
+        prevented > 1000,
+        "only {prevented} typos resembled something dangerous"
+    );
+}
