@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use clap::{Subcommand, ValueEnum};
+use kv_process::errln;
 use kv_process::plain::{Plain, plain};
 use kv_proto::authpb::permission::Type;
 use kv_proto::authpb::{Permission, UserAddOptions};
@@ -14,6 +15,8 @@ use kv_proto::etcdserverpb::{
 use prost::Message;
 
 use super::{
+    all_keys::{is_all_keys, warn_of_empty_prefix},
+    caller::Caller,
     commands::{Outcome, Session},
     exit::{Exit, Failure},
     fields::{self, Fields},
@@ -185,6 +188,15 @@ impl Session {
         )
     }
 
+    /// A missing file or an unset variable must not lock a user out silently.
+    fn warn_of_empty_password(&self, user: &str, password: &str) {
+        if password.is_empty() && self.caller != Caller::Etcdctl {
+            errln!(
+                "warning: the password of {user:?} is empty; Quorate accepts no login with an empty password"
+            );
+        }
+    }
+
     pub(super) async fn user(&self, command: &UserCommand) -> Outcome {
         match command.clone() {
             UserCommand::Add {
@@ -216,6 +228,7 @@ impl Session {
                     name: user,
                     ..Default::default()
                 };
+                self.warn_of_empty_password(&request.name, &request.password);
                 let answer = self.client.user_change_password(request).await?;
                 self.done(answer.header.as_ref(), &answer, "Password updated".to_owned())
             }
@@ -250,6 +263,10 @@ impl Session {
                 (user, password)
             }
         };
+        if !no_password {
+            self.warn_of_empty_password(&name, &password);
+        }
+
         let said = format!("User {name} created");
         let request = AuthUserAddRequest {
             name,
@@ -327,6 +344,10 @@ impl Session {
             } => {
                 note_range(&keys.key, keys.range_end.as_ref());
                 let (key, range_end) = keys.bounds();
+                if is_all_keys(&key, &range_end) && self.caller != Caller::Etcdctl {
+                    warn_of_empty_prefix("this permission");
+                }
+
                 let kind = match permission {
                     Access::Read => Type::Read,
                     Access::Write => Type::Write,

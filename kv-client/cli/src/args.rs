@@ -12,20 +12,21 @@ use super::archive::ArchiveCommand;
 use super::autopilot::ClusterCommand;
 use super::bench::{self, BenchArgs, BenchCommand, KubeArgs, LockBenchArgs};
 use super::check::CheckCommand;
+use super::edit::{EDIT_HELP, EditArgs};
 use super::endpoints::{EndpointArgs, HEALTH_HELP};
 use super::global::Global;
 use super::history::HistoryArgs;
-use super::key_args::{DelArgs, GetArgs, GetExtra, LsArgs, PutArgs, TxnArgs};
+use super::key_args::{DelArgs, GetArgs, GetExtra, LsArgs, PutArgs, PutExtra, TxnArgs};
 use super::lease::LeaseCommand;
 use super::lock::{ElectArgs, LOCK_HELP, LockArgs};
-use super::members::{AlarmCommand, DEFRAG_HELP, MemberAction, parse_member};
+use super::member_ref::MemberRef;
+use super::members::{AlarmCommand, DEFRAG_HELP, MemberAction};
 use super::migrate::{MIGRATE_HELP, MigrateArgs};
 use super::recover::RecoverArgs;
 use super::rewrite::RewriteCommand;
 use super::snapshot::SnapshotAction;
 use super::standby::StandbyCommand;
 use super::top::TopArgs;
-use super::values::parse_ttl;
 use super::watch::{WATCH_HELP, WatchArgs};
 use super::when::{RevOrTime, or_time};
 use super::when_text;
@@ -59,23 +60,29 @@ pub(crate) enum Action {
     Put {
         #[command(flatten)]
         args: PutArgs,
-        /// Delete the key after this time, such as 30s: it is attached to a new lease
-        #[arg(id = "ttl", long, value_name = "TIME", value_parser = parse_ttl)]
-        #[arg(conflicts_with_all = ["lease", "ignore_lease"])]
-        ttl_s: Option<i64>,
+        #[command(flatten)]
+        extra: PutExtra,
     },
+    /// Change a value in your editor
+    #[command(after_help = EDIT_HELP)]
+    Edit(EditArgs),
     /// List keys
+    #[command(visible_aliases = ["list", "keys"])]
     Ls(LsArgs),
-    /// Delete a key, or a range of keys, and print how many were deleted
+    /// Delete a key, or a range of keys
+    #[command(after_help = DEL_HELP, visible_aliases = ["rm", "delete"])]
     Del {
         #[command(flatten)]
         args: DelArgs,
         /// Only show what would be deleted
         #[arg(long)]
         dry_run: bool,
-        /// Delete up to RANGE_END without the warning, and without the pause in a terminal
+        /// Delete up to RANGE_END without the warning and the pause
         #[arg(long)]
         range: bool,
+        /// Do not ask or pause in a terminal
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Run a transaction read from standard input
     #[command(after_help = TXN_HELP)]
@@ -128,9 +135,9 @@ pub(crate) enum Action {
     /// Transfer leadership to another member
     #[command(after_help = "With etcd, --endpoints must include the current leader.")]
     MoveLeader {
-        /// ID of the new leader (hexadecimal)
-        #[arg(value_parser = parse_member)]
-        id: u64,
+        /// Name or hexadecimal ID of the new leader
+        #[arg(value_parser = MemberRef::parse)]
+        member: MemberRef,
     },
     /// Free unused disk space on members
     #[command(after_help = DEFRAG_HELP)]
@@ -228,7 +235,14 @@ the last command that failed.";
 
 pub(crate) const PUT_HELP: &str = "\
 A VALUE that begins with '-' goes after '--':   kv-client put KEY -- -1
-The contents of a file as the value:            kv-client put KEY < FILE";
+The contents of a file as the value:            kv-client put KEY < FILE
+
+Exit code 4 if the condition of --if-absent or --if-revision is false. `get KEY -w table` shows the revision of \
+the last change.";
+
+const DEL_HELP: &str = "\
+Prints the number of deleted keys. An empty KEY with --prefix or --from-key selects all keys: del then warns, and \
+in a terminal asks first.";
 
 pub(crate) const TXN_HELP: &str = r#"Three parts, each ended by an empty line (the last parts can be omitted):
 

@@ -2,25 +2,29 @@
 
 use std::io::{IsTerminal, Write};
 
-use bytes::Bytes;
-use kv_process::errln;
-use kv_proto::etcdserverpb::{CompactionRequest, RangeResponse, request_op::Request};
+use kv_proto::etcdserverpb::{CompactionRequest, RangeResponse, ResponseHeader, request_op::Request};
 
 use super::{
+    all_keys::{self, deletes_all_keys, is_all_keys},
+    caller::Caller,
     exit::{Exit, Failure},
     fields,
     forms::Forms,
     global::{Global, WriteOut},
     json,
-    key_args::{Consistency, DelArgs, GetArgs, GetExtra, PutArgs, RangeArgs, TxnArgs},
-    lines::{self, INPUT_BYTES_MAX, SharedStdin},
+    key_args::{Consistency, DelArgs, GetArgs, GetExtra, RangeArgs, TxnArgs},
+    lines,
     output::{self, RangeView, print},
-    program::NODE_PROGRAM,
-    range_warning::{note_range, warn_of_range, warn_of_ranges},
+    pasteable::Pasteable,
+    range_warning::{count_keys, note_range, warn_of_range, warn_of_ranges},
     rights::Needs,
     script, text,
+    undo_hint::offer_undo,
 };
-use kv_client::{Client, Config, Error, internals::range_streamed};
+use kv_client::{
+    Client, Config, Error,
+    internals::{ZERO, range_streamed},
+};
 
 /// The exit code of a command, or why it failed.
 pub(super) type Outcome = Result<Exit, Failure>;
@@ -32,6 +36,7 @@ pub(super) struct Session {
     pub(super) global: Global,
     pub(super) endpoints: Vec<String>,
     pub(super) write_out: Option<WriteOut>,
+    pub(super) caller: Caller,
 }
 
 impl Session {
@@ -43,7 +48,17 @@ impl Session {
             config,
             endpoints: global.endpoints.clone(),
             write_out: global.write_out,
+            caller: Caller::Shell,
         })
+    }
+
+    /// Builds commands that reach the same cluster as this one.
+    pub(super) fn pasteable(&self) -> Pasteable {
+        Pasteable::new(&self.global, self.caller)
+    }
+
+    pub(super) async fn offer_undo(&self, header: Option<&ResponseHeader>, key: &[u8], range_end: &[u8]) {
+        offer_undo(&self.client, &self.pasteable(), header, (key, range_end)).await;
     }
 
     /// A client that only reads the state of the cluster. It can log in without a leader.
@@ -62,7 +77,7 @@ impl Session {
         Ok(Exit::Ok)
     }
 
-    async fn read(&self, range: &RangeArgs, extra: GetExtra) -> Result<RangeResponse, Failure> {
+    pub(super) async fn read(&self, range: &RangeArgs, extra: GetExtra) -> Result<RangeResponse, Failure> {
         let request = extra.revisions.filter(range.request());
         let request = request.map_err(|why| Failure::usage(why, "swap them, or omit one"))?;
         let answer = if extra.stream {
@@ -79,24 +94,37 @@ impl Session {
         Ok(answer)
     }
 
+    /// Rejects output formats that cannot show a bare value.
+    fn check_value_form(&self, args: &GetArgs, extra: GetExtra) -> Result<(), Failure> {
+        let is_simple = matches!(self.write_out, None | Some(WriteOut::Simple));
+        let what = if args.print_value_only && !is_simple {
+            "--print-value-only works only with -w simple"
+        } else if extra.raw && (!is_simple || self.global.hex) {
+            "--raw works only with -w simple, and without --hex"
+        } else {
+            return Ok(());
+        };
+        Err(Failure::usage(what, "omit one of them"))
+    }
+
     pub(super) async fn get(&self, args: &GetArgs, extra: GetExtra) -> Outcome {
         let range = &args.range;
         let notation = self.global.notation();
-        if args.print_value_only && !matches!(self.write_out, None | Some(WriteOut::Simple)) {
-            return Err(Failure::usage(
-                "--print-value-only works only with -w simple",
-                "omit one of them",
-            ));
-        }
+        self.check_value_form(args, extra)?;
+
         let answer = self.read(range, extra).await?;
         note_range(&range.key, range.range_end.as_ref());
         let view = RangeView {
             keys_only: range.keys_only,
             count_only: range.count_only,
         };
-        if args.print_value_only && !self.global.hex && !std::io::stdout().is_terminal() {
+        // A terminal would act on the control characters in a value.
+        let is_exact = !self.global.hex && !std::io::stdout().is_terminal();
+        if extra.raw && is_exact {
+            answer.kvs.iter().try_for_each(|kv| print(&kv.value))?;
+        } else if args.print_value_only && is_exact {
             print(output::raw_values(&answer))?;
-        } else if args.print_value_only {
+        } else if args.print_value_only || extra.raw {
             print(output::readable_values(&answer, notation))?;
         } else {
             let forms = Forms::new(|| json::range(&answer), || output::range(&answer, view, notation))
@@ -119,41 +147,21 @@ impl Session {
         Ok(Exit::Ok)
     }
 
-    pub(super) async fn put(&self, args: &PutArgs, ttl_s: Option<i64>) -> Outcome {
-        let value = match &args.value {
-            Some(value) => value.clone(),
-            None if args.ignore_value => Bytes::new(),
-            None => read_stdin()?,
-        };
-        let answer = match ttl_s {
-            Some(ttl_s) => self
-                .client
-                .put_with_ttl(args.request(value), ttl_s)
-                .await
-                .map(|(answer, _)| answer),
-            None => self.client.put(args.request(value)).await,
-        };
-        let answer = self
-            .with_lease_hint(args.lease, answer.map_err(Failure::from))
-            .await?;
-        let forms = Forms::new(
-            || json::put(&answer),
-            || output::put(&answer, self.global.notation()),
-        )
-        .fields(|| fields::put(&answer))
-        .protobuf(&answer);
-        self.show(if args.prev_kv {
-            forms.table(|| output::kv_table(answer.prev_kv.as_slice()))
-        } else {
-            forms
-        })
-    }
-
-    pub(super) async fn del(&self, args: &DelArgs, is_range_meant: bool) -> Outcome {
-        if args.has_range_end() && !is_range_meant {
-            warn_of_range(&self.client, &args.request()).await;
+    pub(super) async fn del(&self, args: &DelArgs, is_range_meant: bool, is_confirmed: bool) -> Outcome {
+        let request = args.request();
+        let warns_of_all = is_all_keys(&request.key, &request.range_end) && self.caller != Caller::Etcdctl;
+        let warns_of_range = args.has_range_end() && !is_range_meant;
+        if warns_of_all {
+            let keys = count_keys(&self.client, &request).await;
+            all_keys::warn_of_deletion(keys);
+            if !is_confirmed {
+                all_keys::confirm_deletion().await?;
+            }
+        } else if warns_of_range {
+            warn_of_range(&self.client, &request, is_confirmed).await;
         }
-        let answer = self.client.delete_range(args.request()).await?;
+
+        let answer = self.client.delete_range(request.clone()).await?;
         let forms = Forms::new(
             || json::del(&answer),
             || output::del(&answer, self.global.notation()),
@@ -165,14 +173,11 @@ impl Session {
         } else {
             forms
         });
-        if let Some(header) = &answer.header
-            && answer.deleted > 0
-            && std::io::stderr().is_terminal()
-        {
-            errln!(
-                "if the store is Quorate, undo this with (same endpoints and user): {NODE_PROGRAM} undo {}",
-                header.revision
-            );
+
+        let may_be_accident = warns_of_all || (warns_of_range && self.caller != Caller::Etcdctl);
+        if answer.deleted > 0 && (may_be_accident || std::io::stderr().is_terminal()) {
+            self.offer_undo(answer.header.as_ref(), &request.key, &request.range_end)
+                .await;
         }
         shown
     }
@@ -185,7 +190,16 @@ impl Session {
         let failed = |why: String| Failure::usage(format!("transaction: {why}"), "see: txn --help");
         let mut lines = lines::of_stdin().map_err(|error| failed(error.to_string()))?;
         let script = script::read(&mut *lines, prompt).map_err(|error| failed(error.to_string()))?;
+
         warn_of_ranges(&script.implicit_ranges).await;
+        let may_delete_all =
+            deletes_all_keys(&script.request.success) || deletes_all_keys(&script.request.failure);
+        let warns_of_all = may_delete_all && self.caller != Caller::Etcdctl;
+        if warns_of_all {
+            all_keys::warn_of_deletion(None);
+            all_keys::confirm_deletion().await?;
+        }
+
         let needs = Needs::of(&Request::RequestTxn(script.request.clone()));
         let answer = match self.client.txn(script.request).await.map_err(Failure::from) {
             Err(denied) if denied.is_denied() => {
@@ -194,6 +208,10 @@ impl Session {
             }
             answer => answer?,
         };
+        if warns_of_all && all_keys::has_deleted(&answer) {
+            self.offer_undo(answer.header.as_ref(), ZERO, ZERO).await;
+        }
+
         let views = if answer.succeeded {
             &script.success_views
         } else {
@@ -241,21 +259,4 @@ fn unread(error: Error, consistency: Consistency) -> Failure {
     };
     failure.hint.push_str(flags);
     failure
-}
-
-/// Reads a value: all bytes of standard input, unchanged.
-fn read_stdin() -> Result<Bytes, Failure> {
-    if SharedStdin::has_commands() {
-        return Err(Failure::usage(
-            "put needs a value in a repl script; otherwise it would read all remaining lines as the value",
-            "pass the value as an argument, in quotes if it begins with #",
-        ));
-    }
-    let value = kv_input::read_from(std::io::stdin().lock(), INPUT_BYTES_MAX);
-    value.map(Bytes::from).map_err(|error| {
-        Failure::usage(
-            format!("the value on standard input: {error}"),
-            "pass the value as an argument, or redirect a file with < FILE",
-        )
-    })
 }

@@ -19,7 +19,8 @@ use crate::args::{Action, BenchAction, Cli, EndpointAction};
 use crate::exit::Exit;
 use crate::global::{Global, GlobalArgs};
 use crate::help::named;
-use crate::key_args::{Consistency, GetExtra};
+use crate::key_args::{Consistency, GetExtra, PutExtra};
+use crate::member_ref::MemberRef;
 use crate::members::MemberAction;
 use crate::parse::matches;
 use crate::snapshot::SnapshotAction;
@@ -46,9 +47,10 @@ macro_rules! equivalents {
 
 equivalents! {
     [Get(args)] = [Get { get: RevOrTime { args, time: None }, extra: GetExtra::NONE }]
-    [Put(args)] = [Put { args, ttl_s: None }]
+    [Put(args)]
+        = [Put { args, extra: PutExtra { ttl_s: None, file: None, if_absent: false, if_revision: None } }]
     [Ls(args)] = [Ls(args)]
-    [Del(args)] = [Del { args, dry_run: false, range: false }]
+    [Del(args)] = [Del { args, dry_run: false, range: false, yes: false }]
     [Txn(args)] = [Txn(args)]
     [Compact(CompactArgs { revision, physical })]
         = [Compact { revision: When::Revision(revision), physical }]
@@ -62,9 +64,10 @@ equivalents! {
     [Lease(command)] = [Lease(command)]
     [Lock(args)] = [Lock(args)]
     [Elect(args)] = [Elect(args)]
-    [Member(command)] = [Member(MemberAction { command, consistency: Consistency::Linearizable })]
+    [Member(command)]
+        = [Member(MemberAction { command, name: None, consistency: Consistency::Linearizable })]
     [Cluster(command)] = [Cluster(command)]
-    [MoveLeader { id }] = [MoveLeader { id }]
+    [MoveLeader { id }] = [MoveLeader { member: MemberRef::Number(id) }]
     [Defrag(args)] = [Defrag(args)]
     [Alarm(command)] = [Alarm(command)]
     [User(command)] = [User(command)]

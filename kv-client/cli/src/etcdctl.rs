@@ -1,10 +1,13 @@
-//! The client, when it is called as `etcdctl`. Probes and scripts that were written for etcd then get etcdctl's exit codes,
-//! and lines where we would print a table.
+//! The client, when it is called as `etcdctl`. Probes and scripts that were written for etcd then get etcdctl's exit codes
+//! and guards, and lines where we would print a table.
 
 use std::process::ExitCode;
 
 use crate::args::{Action, Cli};
+use crate::caller::Caller;
+use crate::key_args::GetExtra;
 use crate::members::MemberAction;
+use crate::run::report;
 use crate::snapshot::SnapshotAction;
 use crate::when::RevOrTime;
 use crate::{Exit, LeaseCommand, MemberCommand, SnapshotCommand, WriteOut};
@@ -27,16 +30,16 @@ impl Cli {
             Some(
                 Action::Get {
                     get: RevOrTime { time: None, .. },
-                    ..
+                    extra: GetExtra { raw: false, .. },
                 }
                 | Action::Lease(LeaseCommand::TimeToLive { .. }),
             ) => Exit::NotFound,
             Some(Action::Txn(_)) => Exit::CompareFailed,
             _ => Exit::Ok,
         };
-        match self.run().await {
-            code if code == no_failure.into() => ExitCode::SUCCESS,
-            code => code,
+        match report(self, Caller::Etcdctl).await {
+            exit if exit == no_failure => ExitCode::SUCCESS,
+            exit => exit.into(),
         }
     }
 }

@@ -8,7 +8,7 @@ use clap::Command;
 /// The headings, with the commands of `quorate` and of the client. A program shows those that it has.
 const GROUPS: [(&str, &str); 9] = [
     ("Servers", "demo node balancer web announce services"),
-    ("Keys", "get put ls del txn watch"),
+    ("Keys", "get put edit ls del txn watch"),
     ("History", "history undo revert compact"),
     ("Leases and locks", "lease lock elect"),
     (

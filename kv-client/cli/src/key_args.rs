@@ -1,9 +1,14 @@
 //! Arguments of the commands that read and write keys. Requests in a transaction have the same ones.
 
+use std::path::PathBuf;
+
 use bytes::Bytes;
 use clap::ValueEnum;
 
-use super::values::{bytes_parser, parse_lease, parse_not_negative, range_end_parser};
+use super::values::{bytes_parser, parse_lease, parse_not_negative, parse_ttl, range_end_parser};
+
+/// The revision that comparisons see for a key that does not exist.
+pub(crate) const ABSENT: i64 = 0;
 
 /// Arguments of `get`.
 #[derive(Clone, Debug, clap::Args)]
@@ -11,7 +16,7 @@ pub struct GetArgs {
     /// The keys to read.
     #[command(flatten)]
     pub range: RangeArgs,
-    /// Print only values; to a file or pipe, their exact bytes, each followed by a newline
+    /// Print only values, each followed by a newline
     #[arg(long, conflicts_with_all = ["keys_only", "count_only"])]
     pub print_value_only: bool,
 }
@@ -19,10 +24,14 @@ pub struct GetArgs {
 /// The arguments of `get` that the released [`GetArgs`] lack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::Args)]
 pub(crate) struct GetExtra {
+    /// Print the exact bytes of one value, without a final newline
+    #[arg(long, conflicts_with_all = ["range_end", "prefix", "from_key"])]
+    #[arg(conflicts_with_all = ["keys_only", "count_only", "print_value_only", "decode"])]
+    pub(crate) raw: bool,
     /// Decode Kubernetes objects, and show one line per field
     #[arg(long)]
     pub(crate) decode: bool,
-    /// Stream the keys in chunks (RangeStream), which needs less memory on the server; supports only key order
+    /// Read in chunks to save server memory; only in key order
     #[arg(long)]
     pub(crate) stream: bool,
     #[command(flatten)]
@@ -31,6 +40,7 @@ pub(crate) struct GetExtra {
 
 impl GetExtra {
     pub(crate) const NONE: GetExtra = GetExtra {
+        raw: false,
         decode: false,
         stream: false,
         revisions: RevisionArgs {
@@ -126,7 +136,7 @@ pub struct RangeArgs {
     /// Return only the number of keys
     #[arg(long)]
     pub count_only: bool,
-    /// Linearizable (l) returns the latest state; serializable (s) reads from one node, and may be stale but needs no quorum
+    /// l reads the latest state; s may be stale, but needs no quorum
     #[arg(long, default_value = "l")]
     pub consistency: Consistency,
 }
@@ -194,6 +204,31 @@ pub struct PutArgs {
     /// Keep the current lease
     #[arg(long, conflicts_with = "lease")]
     pub ignore_lease: bool,
+}
+
+/// The arguments of `put` that the released [`PutArgs`] lack.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct PutExtra {
+    /// Delete the key after this time, such as 30s, with a new lease
+    #[arg(id = "ttl", long, value_name = "TIME", value_parser = parse_ttl)]
+    #[arg(conflicts_with_all = ["lease", "ignore_lease"])]
+    pub(crate) ttl_s: Option<i64>,
+    /// Store the exact bytes of this file; - for standard input
+    #[arg(long, short, conflicts_with_all = ["value", "ignore_value"])]
+    pub(crate) file: Option<PathBuf>,
+    /// Write only if the key does not exist
+    #[arg(long, conflicts_with_all = ["if_revision", "ignore_value", "ignore_lease"])]
+    pub(crate) if_absent: bool,
+    /// Write only if the key last changed at REV; 0 means absent
+    #[arg(long, value_name = "REV", value_parser = parse_not_negative, allow_negative_numbers = true)]
+    pub(crate) if_revision: Option<i64>,
+}
+
+impl PutExtra {
+    /// The revision that the key must have, if the put is conditional.
+    pub(crate) fn expected_revision(&self) -> Option<i64> {
+        self.if_revision.or(self.if_absent.then_some(ABSENT))
+    }
 }
 
 /// Arguments of `del`.

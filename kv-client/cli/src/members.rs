@@ -1,6 +1,6 @@
 //! `member`, `move-leader`, `defrag` and `alarm`: membership and maintenance.
 
-use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
+use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use kv_process::{errln, numbers, plain::Plain, settings, shell};
 use kv_proto::etcdserverpb::alarm_request::AlarmAction;
 use kv_proto::etcdserverpb::{
@@ -17,6 +17,7 @@ use super::{
     global::WriteOut,
     json,
     key_args::Consistency,
+    member_ref::MemberRef,
     output::{member_lines, member_table, print, table},
     text,
 };
@@ -73,27 +74,30 @@ pub enum MemberCommand {
     },
 }
 
-/// [`MemberCommand`], which is released and cannot grow, with the flag of `member list`.
+/// [`MemberCommand`], which is released and cannot grow, with names in place of IDs and the flag of
+/// `member list`.
 #[derive(Clone, Debug)]
 pub(crate) struct MemberAction {
     pub(crate) command: MemberCommand,
+    /// Takes the place of the ID in `command`, which is then 0.
+    pub(crate) name: Option<String>,
     pub(crate) consistency: Consistency,
 }
 
 #[derive(Args)]
 struct ListArgs {
-    /// Linearizable (l) returns the latest list; serializable (s) reads from one node, and may be stale but needs no quorum
+    /// l reads the latest list; s may be stale, but needs no quorum
     #[arg(long, default_value = "l")]
     consistency: Consistency,
 }
 
 impl Subcommand for MemberAction {
     fn augment_subcommands(command: Command) -> Command {
-        MemberCommand::augment_subcommands(command).mut_subcommands(with_list_args)
+        MemberCommand::augment_subcommands(command).mut_subcommands(with_added_args)
     }
 
     fn augment_subcommands_for_update(command: Command) -> Command {
-        MemberCommand::augment_subcommands_for_update(command).mut_subcommands(with_list_args)
+        MemberCommand::augment_subcommands_for_update(command).mut_subcommands(with_added_args)
     }
 
     fn has_subcommand(name: &str) -> bool {
@@ -101,10 +105,30 @@ impl Subcommand for MemberAction {
     }
 }
 
-fn with_list_args(command: Command) -> Command {
+fn with_added_args(command: Command) -> Command {
     match command.get_name() {
         "list" => ListArgs::augment_args(command),
+        "remove" | "update" | "promote" => command.mut_arg("id", accept_name),
         _ => command,
+    }
+}
+
+fn accept_name(id: Arg) -> Arg {
+    let number = |member| match member {
+        MemberRef::Number(id) => id,
+        MemberRef::Text(_) => 0,
+    };
+    id.value_parser(move |text: &str| MemberRef::parse(text).map(number))
+        .value_name("MEMBER")
+        .help("Name or hexadecimal ID of the member")
+}
+
+fn name_of(matches: &ArgMatches) -> Option<String> {
+    let (_, arguments) = matches.subcommand()?;
+    let text = arguments.try_get_raw("id").ok()??.next()?.to_str()?;
+    match MemberRef::parse(text).ok()? {
+        MemberRef::Text(name) => Some(name),
+        MemberRef::Number(_) => None,
     }
 }
 
@@ -113,6 +137,7 @@ impl FromArgMatches for MemberAction {
         let list = matches.subcommand_matches("list").map(ListArgs::from_arg_matches);
         Ok(MemberAction {
             command: MemberCommand::from_arg_matches(matches)?,
+            name: name_of(matches),
             consistency: list
                 .transpose()?
                 .map_or(Consistency::Linearizable, |list| list.consistency),
@@ -142,13 +167,23 @@ pub(super) fn parse_member(text: &str) -> Result<u64, String> {
 
 impl Session {
     pub(super) async fn member(&self, action: &MemberAction) -> Outcome {
-        let outcome = self.member_call(action).await;
-        match action.command {
-            MemberCommand::List | MemberCommand::Add { .. } => outcome,
+        let mut resolved = action.clone();
+        let target = match &mut resolved.command {
+            MemberCommand::List | MemberCommand::Add { .. } => return self.member_call(action).await,
             MemberCommand::Remove { id }
             | MemberCommand::Update { id, .. }
-            | MemberCommand::Promote { id } => self.with_member_hint(id, outcome).await,
-        }
+            | MemberCommand::Promote { id } => id,
+        };
+
+        let member = action
+            .name
+            .clone()
+            .map_or(MemberRef::Number(*target), MemberRef::Text);
+        let id = self.member_id(&member).await?;
+        *target = id;
+
+        let outcome = self.member_call(&resolved).await;
+        self.with_member_hint(id, outcome).await
     }
 
     /// If there is no such member, but its digits as a decimal number are the ID of one, says so. It is never used in its place.

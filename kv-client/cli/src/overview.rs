@@ -115,6 +115,13 @@ impl Session {
             WriteOut::Simple => print(lines(&plain_report(&cluster)))?,
             WriteOut::Table | WriteOut::Fields | WriteOut::Protobuf => {
                 findings.extend(unusable);
+                let pasteable = self.pasteable();
+                for command in findings
+                    .iter_mut()
+                    .filter_map(|finding| finding.problem.command.as_mut())
+                {
+                    *command = pasteable.remedy(command);
+                }
                 print(whole(&plain_report(&cluster), &findings) + &of_copies(&copies))?
             }
         }

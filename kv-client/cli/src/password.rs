@@ -33,6 +33,13 @@ fn prompt(question: &str, otherwise: &'static str) -> Result<String, Failure> {
 pub(super) fn ask_new(user: &str) -> Result<String, Failure> {
     let otherwise = "pass the new one as NAME:PASSWORD, --new-user-password, or on standard input with --interactive=false";
     let first = prompt(&format!("New password for {user}: "), otherwise)?;
+    if first.is_empty() {
+        return Err(Failure::usage(
+            "the password is empty",
+            "nothing was sent; type a password, or create the user with --no-password",
+        ));
+    }
+
     if prompt("Repeat the password: ", otherwise)? == first {
         Ok(first)
     } else {

@@ -14,17 +14,17 @@ use crate::text::quoted;
 /// Long enough to read the warning and press Ctrl-C.
 const PAUSE: Duration = Duration::from_secs(4);
 
-/// Says how many keys the range has. In a terminal, it then leaves time to cancel.
-pub(crate) async fn warn_of_range(client: &Client, deletion: &DeleteRangeRequest) {
+/// Says how many keys the range has. In a terminal, it then leaves time to cancel, unless `is_confirmed`.
+pub(crate) async fn warn_of_range(client: &Client, deletion: &DeleteRangeRequest, is_confirmed: bool) {
     let keys = count_keys(client, deletion).await;
     warn(deletion, keys);
-    if keys != Some(0) {
+    if keys != Some(0) && !is_confirmed {
         pause().await;
     }
 }
 
 /// A failure must not prevent the deletion: the user may have permission to write these keys, but not to read them.
-async fn count_keys(client: &Client, deletion: &DeleteRangeRequest) -> Option<usize> {
+pub(crate) async fn count_keys(client: &Client, deletion: &DeleteRangeRequest) -> Option<usize> {
     let request = RangeRequest {
         key: deletion.key.clone(),
         range_end: deletion.range_end.clone(),
@@ -64,7 +64,8 @@ fn warn(deletion: &DeleteRangeRequest, keys: Option<usize>) {
     );
 }
 
-async fn pause() {
+/// Leaves time to cancel, if somebody is watching.
+pub(crate) async fn pause() {
     if std::io::stderr().is_terminal() {
         errln!("continuing in {} s; press Ctrl-C to cancel", PAUSE.as_secs());
         tokio::time::sleep(PAUSE).await;

@@ -8,7 +8,7 @@ use kv_proto::{
     etcdserverpb::{AuthRoleGetRequest, AuthUserGetRequest, PutRequest, TxnRequest, request_op::Request},
 };
 
-use super::text;
+use super::{pasteable::key_arguments, text};
 
 /// Number of permissions that a hint names.
 const NAMED_MAX: usize = 3;
@@ -164,26 +164,13 @@ impl Right {
         format!("{} permission for {keys}", self.access())
     }
 
-    /// The arguments for `role grant-permission`. A key that a shell would change is replaced by a placeholder.
+    /// The arguments for `role grant-permission`.
     fn arguments(&self) -> String {
-        let word = |bytes: &[u8], instead: &str| {
-            let is_plain = bytes
-                .iter()
-                .all(|byte| byte.is_ascii_alphanumeric() || b"/._:-".contains(byte));
-            if is_plain && !bytes.starts_with(b"-") {
-                String::from_utf8_lossy(bytes).into_owned()
-            } else {
-                instead.to_owned()
-            }
-        };
-        let key = word(&self.key, "KEY");
-        let keys = match &self.range_end[..] {
-            [] => key,
-            ZERO if self.key == ZERO => "'' --prefix".to_owned(),
-            ZERO => format!("{key} --from-key"),
-            end if end == prefix_end(&self.key) => format!("{key} --prefix"),
-            end => format!("{key} {}", word(end, "END")),
-        };
+        let mut keys = key_arguments(&self.key, &self.range_end);
+        // A hint is one line, and no shell word on one line ends with a newline.
+        if keys.contains('\n') {
+            keys = "KEYS".to_owned();
+        }
         format!("{} {keys}", self.access())
     }
 }
@@ -203,7 +190,8 @@ mod tests {
             ("a/", "a0", r#"the prefix "a/""#, "a/ --prefix"),
             ("\0", "\0", "all keys", "'' --prefix"),
             ("a", "\0", r#"all keys from "a" on"#, "a --from-key"),
-            ("$(a)", "c", r#"the keys from "$(a)" up to "c""#, "KEY c"),
+            ("$(a)", "c", r#"the keys from "$(a)" up to "c""#, "'$(a)' c"),
+            ("-a", "-b", r#"the prefix "-a""#, "--prefix -- -a"),
         ] {
             let expected = format!(
                 "this needs read permission for {keys}; as root: role grant-permission ROLE read {arguments}"

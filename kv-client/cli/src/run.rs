@@ -13,11 +13,11 @@ use super::{
     accounts::{AuthCommand, UserCommand},
     archive,
     args::{Action, BenchAction, Cli, EndpointAction},
+    caller::Caller,
     check,
     commands::{Outcome, Session},
     exit::{Exit, Failure},
     global::{Global, WriteOut},
-    key_args::GetExtra,
     lease::LeaseCommand,
     members::MemberCommand,
     migrate, output,
@@ -35,7 +35,7 @@ impl Cli {
     ///
     /// Requires a multi-threaded tokio runtime with I/O and time; `bench` uses all of its threads.
     pub fn run(self) -> LocalBoxFuture<'static, ExitCode> {
-        Box::pin(async { report(self).await.into() })
+        Box::pin(async { report(self, Caller::Shell).await.into() })
     }
 
     /// What to log unless `RUST_LOG` is set.
@@ -64,11 +64,20 @@ pub fn completion(shell: clap_complete::Shell, mut command: clap::Command) -> Ve
     script
 }
 
+/// Runs a line of `repl`. The output of a script is read later, by somebody who has a shell.
+fn report_line(line: Cli) -> LocalBoxFuture<'static, Exit> {
+    if std::io::stdin().is_terminal() {
+        report(line, Caller::Prompt)
+    } else {
+        report(line, Caller::Shell)
+    }
+}
+
 /// Runs a command and prints its error, if any.
-fn report(Cli { mut global, action }: Cli) -> LocalBoxFuture<'static, Exit> {
+pub(crate) fn report(Cli { mut global, action }: Cli, caller: Caller) -> LocalBoxFuture<'static, Exit> {
     Box::pin(async move {
         let outcome = match global.complete().await {
-            Ok(()) => dispatch(&global, action.as_ref()).await,
+            Ok(()) => dispatch(&global, action.as_ref(), caller).await,
             Err(failure) => {
                 if let Some(Action::Snapshot(SnapshotAction::Basic(SnapshotCommand::Restore(restore)))) =
                     &action
@@ -96,6 +105,13 @@ async fn missing_right(global: &Global, action: &Action) -> Option<String> {
     let needs = match action {
         Action::Get { get, .. } => Needs::of(&Request::RequestRange(get.args.range.request())),
         Action::Ls(args) => Needs::of(&Request::RequestRange(args.get().range.request())),
+        Action::Edit(args) => Needs::of_keys(Type::Readwrite, (args.key.clone(), Default::default())),
+        Action::Put { args, extra } if extra.expected_revision().is_some() => {
+            // The condition reads the key, as --prev-kv does.
+            let mut request = args.request(Default::default());
+            request.prev_kv = true;
+            Needs::of(&Request::RequestPut(request))
+        }
         Action::Put { args, .. } => Needs::of(&Request::RequestPut(args.request(Default::default()))),
         Action::Del {
             args, dry_run: false, ..
@@ -167,17 +183,17 @@ fn explain(global: &Global, mut failure: Failure) -> Exit {
     failure.exit
 }
 
-async fn dispatch(global: &Global, command: Option<&Action>) -> Outcome {
+async fn dispatch(global: &Global, command: Option<&Action>, caller: Caller) -> Outcome {
     if let Some(command) = command {
         check_form(global.write_out, command)?;
     }
     match command {
-        None if std::io::stdin().is_terminal() => Box::pin(repl::run(global, report)).await,
+        None if std::io::stdin().is_terminal() => Box::pin(repl::run(global, report_line)).await,
         None => Err(Failure::usage(
             "no command given",
             "--help lists the commands, and repl reads them from standard input",
         )),
-        Some(Action::Repl) => Box::pin(repl::run(global, report)).await,
+        Some(Action::Repl) => Box::pin(repl::run(global, report_line)).await,
         Some(Action::Completion { shell }) => {
             output::print(completion(*shell, Cli::parser(OWN_NAME)))?;
             Ok(Exit::Ok)
@@ -197,13 +213,16 @@ async fn dispatch(global: &Global, command: Option<&Action>) -> Outcome {
         Some(Action::Check(command)) => check::run(global, command).await,
         Some(Action::Snapshot(command)) => Box::pin(snapshot::run(global, command)).await,
         Some(Action::Migrate(args)) => Box::pin(migrate::run(global, args)).await,
-        Some(command) => Box::pin(in_session(global, command)).await,
+        Some(command) => Box::pin(in_session(global, command, caller)).await,
     }
 }
 
 /// Runs the commands that need only a few calls.
-async fn in_session(global: &Global, command: &Action) -> Outcome {
-    let session = Session::new(global)?;
+async fn in_session(global: &Global, command: &Action, caller: Caller) -> Outcome {
+    let session = Session {
+        caller,
+        ..Session::new(global)?
+    };
     match command {
         Action::Get {
             get: RevOrTime { args, time },
@@ -216,8 +235,9 @@ async fn in_session(global: &Global, command: &Action) -> Outcome {
             }
             session.get(&args, *extra).await
         }
-        Action::Put { args, ttl_s } => session.put(args, *ttl_s).await,
-        Action::Ls(args) => session.get(&args.get(), GetExtra::NONE).await,
+        Action::Put { args, extra } => session.put(args, extra).await,
+        Action::Edit(args) => Box::pin(session.edit(args)).await,
+        Action::Ls(args) => session.ls(args).await,
         Action::Del {
             args, dry_run: true, ..
         } => session.preview_del(args).await,
@@ -225,7 +245,8 @@ async fn in_session(global: &Global, command: &Action) -> Outcome {
             args,
             dry_run: false,
             range,
-        } => session.del(args, *range).await,
+            yes,
+        } => session.del(args, *range, *yes).await,
         Action::Txn(args) => session.txn(*args).await,
         Action::Compact { revision, physical } => {
             session
@@ -255,7 +276,7 @@ async fn in_session(global: &Global, command: &Action) -> Outcome {
         Action::Elect(args) => Box::pin(session.elect(args)).await,
         Action::Member(member) => session.member(member).await,
         Action::Cluster(command) => session.cluster(*command).await,
-        Action::MoveLeader { id } => session.move_leader(*id).await,
+        Action::MoveLeader { member } => session.move_leader(session.member_id(member).await?).await,
         Action::Defrag(args) => session.defrag(*args).await,
         Action::Alarm(command) => session.alarm(*command).await,
         Action::User(command) => session.user(command).await,

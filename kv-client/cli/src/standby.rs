@@ -15,9 +15,9 @@ use kv_proto::{
 
 use crate::{
     commands::{Outcome, Session},
+    confirm::confirm,
     exit::{Exit, Failure},
     output::print,
-    rewrite::confirm,
     text::size,
 };
 

@@ -31,7 +31,11 @@ pub(crate) enum RewriteCommand {
     Undo {
         /// The revision; or a time, for the last revision up to then
         #[arg(value_parser = when_text::parse, allow_negative_numbers = true)]
-        revision: When,
+        #[arg(required_unless_present = "last")]
+        revision: Option<When>,
+        /// Undo the last revision that changed or deleted this key
+        #[arg(long, value_name = "KEY", value_parser = bytes_parser(), conflicts_with = "revision")]
+        last: Option<Bytes>,
         /// Also overwrite keys that have changed since
         #[arg(long)]
         force: bool,
@@ -79,7 +83,7 @@ impl RewriteCommand {
         let (target, consent) = match self {
             RewriteCommand::Undo {
                 revision, consent, ..
-            } => (Some(*revision), *consent),
+            } => (*revision, *consent),
             RewriteCommand::Revert(args) => (args.to, args.consent),
             RewriteCommand::Export { .. } | RewriteCommand::Import { .. } => return None,
         };

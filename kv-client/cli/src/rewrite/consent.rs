@@ -5,7 +5,6 @@ use std::io::IsTerminal;
 use kv_client::{Error, Rewrite};
 use kv_process::{errln, words::count};
 use kv_proto::rewrite::Report;
-use rustyline::{Behavior, Config, DefaultEditor};
 
 use super::{
     args::Consent,
@@ -15,10 +14,13 @@ use super::{
 };
 use crate::{
     commands::{Outcome, Session},
+    confirm::confirm,
     exit::{Exit, Failure},
     global::WriteOut,
     output::print,
+    pasteable::Pasteable,
     text::size,
+    undo_hint::undo_all_parts,
 };
 
 /// Parts of the messages of nodes.
@@ -66,7 +68,8 @@ impl Session {
                 (preview, _) => break preview?,
             }
         };
-        verdict(&job, &self.complete(&job, preview, consent).await?, consent)
+        let total = self.complete(&job, preview, consent).await?;
+        verdict(&job, &total, consent, &self.pasteable())
     }
 
     /// Without a question, what fits into one revision needs no preview, and is written at once.
@@ -134,7 +137,7 @@ impl Session {
                 .rewrite(&whole, Some(total.report.revision))
                 .await?
                 .into(),
-            None => parts::write(&self.client, job, &total, !consent.yes).await?,
+            None => parts::write(self, job, &total, !consent.yes).await?,
         };
         self.show_total(&written, consent.yes)?;
         Ok(written)
@@ -157,7 +160,7 @@ fn unless_too_large(answer: Result<Report, Error>) -> Result<Option<Report>, Err
 }
 
 /// Says what is left of the mistake. Success must mean that it is gone.
-fn verdict(job: &Job, total: &Total, consent: Consent) -> Outcome {
+fn verdict(job: &Job, total: &Total, consent: Consent, pasteable: &Pasteable) -> Outcome {
     let report = &total.report;
     if let (Job::Undo { revision, .. }, true) = (job, report.leaves_other_parts) {
         errln!("note: revision {revision} is one of several parts; --all-parts undoes all of them");
@@ -169,7 +172,7 @@ fn verdict(job: &Job, total: &Total, consent: Consent) -> Outcome {
         );
     }
     if let Some(written) = total.revisions.as_ref().filter(|written| written.count > 1) {
-        errln!("note: `undo {} --all-parts` reverses this", written.first);
+        errln!("to undo this: {}", undo_all_parts(pasteable, written.first));
     }
     if report.found_no_keys {
         match job {
@@ -226,21 +229,4 @@ fn ask(preview: &Total, is_in_parts: bool) -> Result<(), Failure> {
         "Apply in parts? [y/N] ",
         "nothing was changed; pass --yes --in-parts, or --dry-run",
     )
-}
-
-/// Fails unless the user agrees. `hint` says what to do without a terminal.
-pub(crate) fn confirm(question: &str, hint: &str) -> Result<(), Failure> {
-    if !std::io::stdin().is_terminal() {
-        return Err(Failure::usage(
-            "cannot ask for confirmation, because standard input is not a terminal",
-            hint,
-        ));
-    }
-    // Unlike a plain read, this ends at Ctrl-C also within `repl`.
-    let editor = DefaultEditor::with_config(Config::builder().behavior(Behavior::PreferTerm).build());
-    let answer = tokio::task::block_in_place(|| editor?.readline(question));
-    match answer.unwrap_or_default().trim().to_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Failure::new(Exit::Other, "cancelled", "nothing was changed")),
-    }
 }

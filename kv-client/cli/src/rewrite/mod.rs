@@ -10,6 +10,8 @@ mod parts;
 mod show;
 mod spool;
 
+use bytes::Bytes;
+use kv_client::HistoryRequest;
 use kv_core::internals::Selector;
 use kv_process::errln;
 use kv_proto::{
@@ -17,16 +19,18 @@ use kv_proto::{
     rewrite::{Change, Data, Report},
 };
 
+pub(crate) use self::args::RewriteCommand;
 use self::{
     args::RevertArgs,
     job::{Job, Later},
 };
-pub(crate) use self::{args::RewriteCommand, consent::confirm};
 use crate::{
+    all_keys::warn_of_empty_prefix,
     commands::{Outcome, Session},
     exit::{Exit, Failure},
     global::WriteOut,
     key_args::DelArgs,
+    text::quoted,
     when::note_moment,
 };
 
@@ -45,11 +49,16 @@ impl Session {
             }
             &RewriteCommand::Undo {
                 revision,
+                ref last,
                 force,
                 keep_later,
                 all_parts,
                 consent,
             } => {
+                let revision = match revision {
+                    Some(when) => self.revision_at(when).await?,
+                    None => self.last_revision_of(last.clone().unwrap_or_default()).await?,
+                };
                 let later = match (force, keep_later) {
                     (true, _) => Later::Overwrite,
                     (_, true) => Later::Keep,
@@ -57,7 +66,7 @@ impl Session {
                 };
                 (
                     Job::Undo {
-                        revision: self.revision_at(revision).await?,
+                        revision,
                         later,
                         all_parts,
                     },
@@ -72,7 +81,37 @@ impl Session {
                 consent,
             } => (file::import(file, *prune, prefix.as_ref())?, *consent),
         };
+
+        if let Job::Revert { keys, .. }
+        | Job::Import {
+            pruned: Some(keys), ..
+        } = &job
+            && keys.is_prefix
+            && keys.text.is_empty()
+        {
+            warn_of_empty_prefix("this command");
+        }
         self.with_consent(job, consent).await
+    }
+
+    async fn last_revision_of(&self, key: Bytes) -> Result<i64, Failure> {
+        if key.is_empty() {
+            return Err(Failure::usage(
+                "the key of --last is empty",
+                "nothing was sent; name a key",
+            ));
+        }
+
+        let mut request = HistoryRequest::key(key);
+        request.limit = 1;
+        let history = self.client.history(&request).await?;
+        history.revisions.first().map(|last| last.revision).ok_or_else(|| {
+            Failure::new(
+                Exit::Other,
+                format!("the history has no change of key {}", quoted(&request.key)),
+                "nothing was changed; check the key. After a compaction, `revert --from` reads an archive or a backup",
+            )
+        })
     }
 
     async fn revert(&self, args: &RevertArgs) -> Result<Job, Failure> {

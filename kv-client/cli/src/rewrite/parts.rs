@@ -14,9 +14,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{job::Job, show::Total};
 use crate::{
+    commands::Session,
     exit::{Exit, Failure},
     interrupts::Interrupts,
     text::size,
+    undo_hint::undo_all_parts,
 };
 
 /// The size of a part. Other writes wait behind it.
@@ -79,7 +81,7 @@ pub(super) async fn check_space(client: &Client, endpoints: &[String], bytes: us
 
 /// Writes all parts. With `is_previewed`, it stops rather than overwrite what was written after the preview.
 pub(super) async fn write(
-    client: &Client,
+    session: &Session,
     job: &Job,
     preview: &Total,
     is_previewed: bool,
@@ -95,11 +97,11 @@ pub(super) async fn write(
     while let Some(from) = next {
         let part = job
             .part(began, &from, PART_BYTES)
-            .map_err(|failure| stopped(failure, &total, false))?;
+            .map_err(|failure| stopped(session, failure, &total, false))?;
         let request = part.request.with("keys", "0");
         let sent = Instant::now();
         let report = send(
-            client,
+            session,
             &request,
             is_previewed.then_some(began),
             (&progress, &mut interrupts),
@@ -115,7 +117,7 @@ pub(super) async fn write(
         total.add(report);
         progress.set_position(total.report.changed() as u64);
         if next.is_some() && timeout(pause, interrupts.next()).await.is_ok() {
-            return Err(stopped(interrupted(), &total, false));
+            return Err(stopped(session, interrupted(), &total, false));
         }
     }
     total.report.changes.clone_from(&preview.report.changes);
@@ -124,14 +126,14 @@ pub(super) async fn write(
 
 /// Sends one part until it is answered. After a signal, it waits a moment for the answer, so that the user learns how far the job has got.
 async fn send(
-    client: &Client,
+    session: &Session,
     request: &Rewrite,
     previewed: Option<i64>,
     (progress, interrupts): (&ProgressBar, &mut Interrupts),
     total: &mut Total,
 ) -> Result<Report, Failure> {
     let mut sending = Box::pin(patiently(progress, async || {
-        client.rewrite(request, previewed).await
+        session.client.rewrite(request, previewed).await
     }));
     let (answer, is_interrupted) = tokio::select! {
         answer = &mut sending => (Some(answer), false),
@@ -140,14 +142,14 @@ async fn send(
     match answer {
         Some(Ok((report, _))) if is_interrupted => {
             total.add(report);
-            Err(stopped(interrupted(), total, false))
+            Err(stopped(session, interrupted(), total, false))
         }
         Some(Ok((report, was_unknown))) => {
             total.unanswered += usize::from(was_unknown);
             Ok(report)
         }
-        Some(Err((error, was_unknown))) => Err(stopped(error.into(), total, was_unknown)),
-        None => Err(stopped(interrupted(), total, true)),
+        Some(Err((error, was_unknown))) => Err(stopped(session, error.into(), total, was_unknown)),
+        None => Err(stopped(session, interrupted(), total, true)),
     }
 }
 
@@ -198,7 +200,7 @@ fn interrupted() -> Failure {
 }
 
 /// The failure of a job that may be half done. The usual exit codes and hints would say that nothing was changed.
-fn stopped(cause: Failure, total: &Total, is_unknown: bool) -> Failure {
+fn stopped(session: &Session, cause: Failure, total: &Total, is_unknown: bool) -> Failure {
     let done = match (&total.revisions, is_unknown || total.unanswered > 0) {
         (None, false) if !cause.hint.is_empty() => return cause,
         (None, false) => "nothing was changed".to_owned(),
@@ -216,8 +218,8 @@ fn stopped(cause: Failure, total: &Total, is_unknown: bool) -> Failure {
     };
     let back = total.revisions.as_ref().map(|written| {
         format!(
-            "; `undo {} --all-parts` undoes the parts already written",
-            written.first
+            ". To undo the parts already written: {}",
+            undo_all_parts(&session.pasteable(), written.first)
         )
     });
     Failure::new(

@@ -1,0 +1,55 @@
+//! Guards the commands in which an empty key selects all keys. In `del "$UNSET" --prefix`, that is an
+//! accident.
+//!
+//! Scripts also clear a store in this way on purpose, so only a terminal is asked.
+
+use std::io::{IsTerminal, stderr, stdin};
+
+use kv_client::internals::ZERO;
+use kv_process::{errln, words::count};
+use kv_proto::etcdserverpb::{RequestOp, TxnResponse, request_op::Request, response_op::Response};
+
+use crate::{confirm::confirm, exit::Failure, range_warning::pause};
+
+pub(crate) fn is_all_keys(key: &[u8], range_end: &[u8]) -> bool {
+    key == ZERO && range_end == ZERO
+}
+
+/// Whether a branch of a transaction deletes all keys.
+pub(crate) fn deletes_all_keys(branch: &[RequestOp]) -> bool {
+    branch.iter().any(|op| match &op.request {
+        Some(Request::RequestDeleteRange(deletion)) => is_all_keys(&deletion.key, &deletion.range_end),
+        _ => false,
+    })
+}
+
+/// Whether a transaction has deleted any key.
+pub(crate) fn has_deleted(answer: &TxnResponse) -> bool {
+    answer.responses.iter().any(|op| match &op.response {
+        Some(Response::ResponseDeleteRange(deletion)) => deletion.deleted > 0,
+        _ => false,
+    })
+}
+
+/// `keys` is the number of keys in the store, if it is known.
+pub(crate) fn warn_of_deletion(keys: Option<usize>) {
+    let number = keys.map(|keys| format!(" ({})", count(keys, "key")));
+    errln!(
+        "warning: the key is empty, so del deletes all keys in the store{}",
+        number.unwrap_or_default()
+    );
+}
+
+/// Asks in a terminal. If the terminal only shows the output, leaves time for Ctrl-C instead.
+pub(crate) async fn confirm_deletion() -> Result<(), Failure> {
+    if stdin().is_terminal() && stderr().is_terminal() {
+        return confirm("Delete all keys? [y/N] ", "nothing was changed");
+    }
+    pause().await;
+    Ok(())
+}
+
+/// For the other commands. `subject` is what applies to all keys.
+pub(crate) fn warn_of_empty_prefix(subject: &str) {
+    errln!("warning: the prefix is empty, so {subject} applies to all keys in the store");
+}

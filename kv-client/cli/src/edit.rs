@@ -1,0 +1,174 @@
+//! `edit`: changes a value in the user's editor.
+//!
+//! The value is written only if nobody else has changed the key meanwhile. The edited file is deleted only
+//! once the store has acknowledged it. So neither side of a conflict is lost.
+
+mod draft;
+mod editor;
+
+use bytes::Bytes;
+use kv_process::errln;
+use kv_proto::etcdserverpb::{PutRequest, RangeRequest};
+use kv_proto::mvccpb::KeyValue;
+
+use self::{draft::Draft, editor::Editor};
+use crate::{
+    commands::{Outcome, Session},
+    exit::{Exit, Failure},
+    interrupts::Interrupts,
+    key_args::ABSENT,
+    pasteable::path_word,
+    put::{Attempt, put_if},
+    text::quoted,
+    values::bytes_parser,
+};
+
+pub(crate) const EDIT_HELP: &str = "\
+Runs $VISUAL, $EDITOR or vi. The key keeps its lease, and a missing key is created. The final newline is \
+removed unless the old value had one. An empty file cancels the edit. If the key has changed meanwhile, \
+nothing is written, your file is kept, and the exit code is 4.";
+
+/// Arguments of `edit`.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct EditArgs {
+    /// The key
+    #[arg(value_parser = bytes_parser())]
+    pub(crate) key: Bytes,
+}
+
+impl Session {
+    pub(crate) async fn edit(&self, args: &EditArgs) -> Outcome {
+        let editor = Editor::from_environment()?;
+        let original = self.read_editable(&args.key).await?;
+
+        // From here on, a signal must not end the command before it has said where the edits are.
+        let mut interrupts = Interrupts::listen()?;
+        let draft = Draft::create(&original.key, &original.value)?;
+        let ended = editor.run(draft.path(), &mut interrupts).await;
+        let value = draft.finish(&original.value)?;
+
+        let is_unchanged = value == original.value;
+        match ended {
+            Err(failure) if is_unchanged => {
+                draft.remove_except_recovery_files();
+                Err(failure)
+            }
+            Err(failure) => {
+                self.offer_draft(&draft, &original);
+                Err(failure)
+            }
+            Ok(()) if is_unchanged => {
+                draft.remove();
+                errln!(
+                    "the value is unchanged; if your editor is still open, add its --wait flag to the editor command"
+                );
+                Ok(Exit::Ok)
+            }
+            Ok(()) if matches!(&value[..], b"" | b"\n" | b"\r\n") => {
+                draft.remove();
+                Err(Failure::new(
+                    Exit::Other,
+                    "cancelled, because the file is empty",
+                    "nothing was changed; use put with '' to store an empty value, or del to delete the key",
+                ))
+            }
+            Ok(()) => self.store_draft(draft, &original, value).await,
+        }
+    }
+
+    async fn read_editable(&self, key: &Bytes) -> Result<KeyValue, Failure> {
+        let request = RangeRequest {
+            key: key.clone(),
+            ..RangeRequest::default()
+        };
+        let Some(found) = self.client.range(request).await?.kvs.pop() else {
+            errln!(
+                "note: key {} does not exist; saving a value creates it",
+                quoted(key)
+            );
+            return Ok(absent(key));
+        };
+        if str::from_utf8(&found.value).is_ok_and(|text| !text.contains('\0')) {
+            return Ok(found);
+        }
+
+        Err(Failure::new(
+            Exit::Other,
+            format!(
+                "the value of {} is binary, and a text editor could damage it",
+                quoted(key)
+            ),
+            "nothing was changed; save it with `get --raw`, and write it back with `put --file`",
+        ))
+    }
+
+    async fn store_draft(&self, draft: Draft, original: &KeyValue, value: Bytes) -> Outcome {
+        let request = PutRequest {
+            key: original.key.clone(),
+            value,
+            ignore_lease: original.lease != 0,
+            ..PutRequest::default()
+        };
+        match put_if(&self.client, request, original.mod_revision).await {
+            Ok(Attempt::Written(answer)) => {
+                draft.remove();
+                self.show_put(&answer, false)
+            }
+            Ok(Attempt::Conflict(current)) => Err(self.edit_conflict(&draft, &original.key, current)),
+            Err(error) => {
+                // This is also safe after an unknown outcome: if the write was executed, the condition is false.
+                self.offer_draft(&draft, original);
+                Err(error.into())
+            }
+        }
+    }
+
+    fn edit_conflict(&self, draft: &Draft, key: &Bytes, current: Option<KeyValue>) -> Failure {
+        self.offer_draft(draft, current.as_ref().unwrap_or(&absent(key)));
+
+        let (change, advice) = if current.is_some() {
+            errln!(
+                "to read the other version: {}",
+                self.pasteable().key_command("get --raw", key)
+            );
+            ("changed", "merge the other version into your file, then store it")
+        } else {
+            (
+                "deleted",
+                "storing your file creates the key again, without a lease",
+            )
+        };
+        Failure::new(
+            Exit::CompareFailed,
+            format!("key {} was {change} while you were editing it", quoted(key)),
+            format!("nothing was written; {advice}"),
+        )
+    }
+
+    /// Says where the edits are, and how to store them in place of exactly this version of the key.
+    fn offer_draft(&self, draft: &Draft, replaced: &KeyValue) {
+        let file = path_word(draft.path());
+        let mut words = match replaced.mod_revision {
+            ABSENT => format!("put --file {file} --if-absent"),
+            revision => format!("put --file {file} --if-revision {revision}"),
+        };
+        if replaced.lease != 0 {
+            words += " --ignore-lease";
+        }
+
+        errln!("your version is saved in {file}");
+        errln!(
+            "to store it: {}",
+            self.pasteable().key_command(&words, &replaced.key)
+        );
+    }
+}
+
+/// Stands for a key that does not exist.
+fn absent(key: &Bytes) -> KeyValue {
+    KeyValue {
+        key: key.clone(),
+        mod_revision: ABSENT,
+        ..KeyValue::default()
+    }
+}

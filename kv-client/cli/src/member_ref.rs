@@ -1,0 +1,125 @@
+//! Finds the member that an argument means: by ID, or by name.
+//!
+//! Names such as `db1` are also valid IDs. A member with that ID takes precedence, so that scripts keep their
+//! meaning and every member can be selected.
+
+use kv_client::Error;
+use kv_process::{errln, numbers};
+use kv_proto::etcdserverpb::Member;
+
+use crate::{caller::Caller, commands::Session, exit::Failure, text::hex};
+
+/// The digits of an ID with its leading zeros.
+const ID_DIGITS: usize = 16;
+
+/// An argument that selects a member. Only the member list can tell an ID from a name.
+#[derive(Clone, Debug)]
+pub(crate) enum MemberRef {
+    /// A number as the client prints IDs, or in another full-length form.
+    Number(u64),
+    /// Anything else, such as `n1`, `01` or `DB1`.
+    Text(String),
+}
+
+impl MemberRef {
+    pub(crate) fn parse(text: &str) -> Result<MemberRef, &'static str> {
+        match numbers::id(text) {
+            Some(id) if hex(id) == text || text.len() >= ID_DIGITS => Ok(MemberRef::Number(id)),
+            // An unset variable must not select a member that has no name yet.
+            _ if text.trim().is_empty() => Err("expected a member's name or ID"),
+            _ => Ok(MemberRef::Text(text.to_owned())),
+        }
+    }
+}
+
+impl Session {
+    pub(crate) async fn member_id(&self, member: &MemberRef) -> Result<u64, Failure> {
+        let (id, name) = match member {
+            MemberRef::Number(id) => (Some(*id), hex(*id)),
+            MemberRef::Text(text) => (numbers::id(text), text.clone()),
+        };
+        if self.caller == Caller::Etcdctl {
+            let what = format!("{name:?} is not a member ID in hexadecimal");
+            return id.ok_or_else(|| Failure::usage(what, "nothing was sent; `member list` shows the IDs"));
+        }
+
+        if let Some(id) = id
+            && self.is_meant_as_id(id, &name).await?
+        {
+            return Ok(id);
+        }
+
+        // A stale list could have the predecessor of a member that was replaced under the same name.
+        id_of_name(&self.client.member_list(true).await?.members, &name)
+    }
+
+    async fn is_meant_as_id(&self, id: u64, name: &str) -> Result<bool, Error> {
+        let members = match self.client.member_list(false).await {
+            Ok(answer) => answer.members,
+            // The command itself gets the server's verdict, and is audited.
+            Err(Error::Rejected { .. }) => return Ok(true),
+            Err(error) => return Err(error),
+        };
+
+        let is_id = members.iter().any(|member| member.id == id);
+        let is_name = named(&members, name).iter().any(|other| *other != id);
+        if is_id && is_name {
+            errln!("note: {name:?} is read as an ID, although another member has that name");
+        }
+        Ok(is_id || !is_name)
+    }
+}
+
+/// The IDs of the members with this name. Spaces around it, as in a cell of a table, are ignored.
+fn named(members: &[Member], name: &str) -> Vec<u64> {
+    let found = members.iter().filter(|member| member.name.trim() == name.trim());
+    found.map(|member| member.id).collect()
+}
+
+fn id_of_name(members: &[Member], name: &str) -> Result<u64, Failure> {
+    match &named(members, name)[..] {
+        [id] => Ok(*id),
+        [] => {
+            let known: Vec<String> = members.iter().map(label).collect();
+            Err(Failure::usage(
+                format!("no member has the name or ID {name:?}"),
+                format!("nothing was changed; the members are {}", known.join(", ")),
+            ))
+        }
+        several => {
+            let ids: Vec<String> = several.iter().copied().map(hex).collect();
+            Err(Failure::usage(
+                format!("{} members have the name {name:?}: {}", ids.len(), ids.join(", ")),
+                "nothing was changed; use an ID, which `member list` shows with its addresses",
+            ))
+        }
+    }
+}
+
+fn label(member: &Member) -> String {
+    if member.name.is_empty() {
+        format!("{:x} (no name until it starts)", member.id)
+    } else {
+        member.name.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_must_select_exactly_one_member() {
+        let members = [(10, "n1"), (11, "twin"), (12, "twin"), (13, "")].map(|(id, name)| Member {
+            id,
+            name: name.to_owned(),
+            ..Member::default()
+        });
+        assert_eq!(id_of_name(&members, " n1\r"), Ok(10));
+
+        let error = |name| id_of_name(&members, name).unwrap_err().what;
+        assert_eq!(error("twin"), r#"2 members have the name "twin": b, c"#);
+        assert_eq!(error("N1"), r#"no member has the name or ID "N1""#);
+        assert!(MemberRef::parse(" ").is_err());
+    }
+}

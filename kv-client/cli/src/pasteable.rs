@@ -1,0 +1,148 @@
+//! Builds the commands that hints offer for pasting.
+//!
+//! They repeat the connection settings, even those from the environment, because they may be pasted into
+//! another shell. There, a revision must not be applied to another cluster. They never contain a secret.
+
+use std::env;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use kv_client::{internals::ZERO, prefix_end};
+use kv_process::shell;
+
+use crate::{caller::Caller, global::Global, program::NODE_PROGRAM};
+
+const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
+
+/// The commands in a node's remedies that connect to its cluster, and name no endpoints.
+const CLIENT_REMEDIES: [&str; 5] = ["alarm", "compact", "defrag", "member", "top"];
+
+/// The program and the flags with which this command reached its cluster.
+pub(crate) struct Pasteable {
+    program: Option<String>,
+    flags: Vec<String>,
+}
+
+impl Pasteable {
+    pub(crate) fn new(global: &Global, caller: Caller) -> Pasteable {
+        let program = env::args_os().next().unwrap_or_else(|| NODE_PROGRAM.into());
+        let flags = endpoints_flag(global).into_iter().chain(tls_flags(global));
+        Pasteable {
+            program: (caller != Caller::Prompt).then(|| shell::word(program)),
+            flags: flags.chain(login_flag(global)).collect(),
+        }
+    }
+
+    /// A complete command line. `words` are already quoted.
+    pub(crate) fn command(&self, words: &str) -> String {
+        let mut line: Vec<&str> = self.program.as_deref().into_iter().collect();
+        line.push(words);
+        line.extend(self.flags.iter().map(String::as_str));
+        line.join(" ")
+    }
+
+    /// Like [`Pasteable::command`], with a key as the last argument.
+    pub(crate) fn key_command(&self, words: &str, key: &[u8]) -> String {
+        format!("{} {}", self.command(words), key_arguments(key, b""))
+    }
+
+    /// Completes the command of a finding. Nodes do not know how a client reaches them.
+    pub(crate) fn remedy(&self, line: &str) -> String {
+        let complete = |step: &str| match step.split(' ').collect::<Vec<_>>()[..] {
+            [NODE_PROGRAM, name, ..] if CLIENT_REMEDIES.contains(&name) => {
+                self.command(&step[NODE_PROGRAM.len() + 1..])
+            }
+            _ => step.to_owned(),
+        };
+        line.split(" && ").map(complete).collect::<Vec<_>>().join(" && ")
+    }
+}
+
+fn endpoints_flag(global: &Global) -> Option<String> {
+    let is_default = global.endpoints == [DEFAULT_ENDPOINT] && env::var_os("ETCDCTL_ENDPOINTS").is_none();
+    (!is_default).then(|| format!("--endpoints={}", shell::word(global.endpoints.join(","))))
+}
+
+fn tls_flags(global: &Global) -> Vec<String> {
+    let tls = &global.tls;
+    let mut flags = Vec::new();
+    for (name, file) in [("cacert", &tls.cacert), ("cert", &tls.cert), ("key", &tls.key)] {
+        if let Some(file) = file {
+            flags.push(format!("--{name}={}", path_word(file)));
+        }
+    }
+
+    if tls.insecure_skip_tls_verify {
+        flags.push("--insecure-skip-tls-verify".to_owned());
+    }
+    flags
+}
+
+/// `None` also if a variable holds the secret, because the flag would override that variable.
+fn login_flag(global: &Global) -> Option<String> {
+    if global.transport.has_token() {
+        let is_flag = env::var_os("ETCDCTL_AUTH_JWT_TOKEN").is_none();
+        return is_flag.then(|| r#"--auth-jwt-token="${TOKEN:?}""#.to_owned());
+    }
+
+    let user = global.user.as_deref().filter(|user| !user.is_empty())?;
+    let name = match user.split_once(':') {
+        Some(_) if env::var("ETCDCTL_USER").is_ok_and(|variable| variable == user) => return None,
+        Some((name, _password)) => name,
+        None => user,
+    };
+    Some(format!("--user={}", shell::word(name)))
+}
+
+/// A path as a shell word that is valid in any directory.
+pub(crate) fn path_word(path: &Path) -> String {
+    shell::word(std::path::absolute(path).as_deref().unwrap_or(path))
+}
+
+/// The arguments that select a key or a range. They may contain `--`, so no flag can follow them.
+pub(crate) fn key_arguments(key: &[u8], range_end: &[u8]) -> String {
+    let (keys, flag) = match range_end {
+        [] => (vec![key], None),
+        ZERO if key == ZERO => (vec![&b""[..]], Some("--prefix")),
+        ZERO => (vec![key], Some("--from-key")),
+        end if end == prefix_end(key) => (vec![key], Some("--prefix")),
+        end => (vec![key, end], None),
+    };
+
+    let mut words: Vec<String> = keys.iter().map(|key| key_word(key)).collect();
+    if keys.iter().any(|key| key.starts_with(b"-")) {
+        words.splice(..0, flag.into_iter().chain(["--"]).map(str::to_owned));
+    } else {
+        words.extend(flag.map(str::to_owned));
+    }
+    words.join(" ")
+}
+
+/// No argument can contain the byte 0, so such a key gets a placeholder.
+fn key_word(key: &[u8]) -> String {
+    if key.contains(&0) {
+        return "KEY".to_owned();
+    }
+    shell::word(OsStr::from_bytes(key))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_client_command_of_a_remedy_gets_the_flags() {
+        let pasteable = Pasteable {
+            program: Some("./kv-client".to_owned()),
+            flags: vec!["--endpoints=a:1".to_owned()],
+        };
+        assert_eq!(
+            pasteable.remedy("quorate compact 7 && quorate defrag --cluster"),
+            "./kv-client compact 7 --endpoints=a:1 && ./kv-client defrag --cluster --endpoints=a:1"
+        );
+        for other in ["quorate recover --help", "systemctl restart quorate-node"] {
+            assert_eq!(pasteable.remedy(other), other);
+        }
+    }
+}

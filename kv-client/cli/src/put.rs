@@ -1,0 +1,170 @@
+//! `put`: writes a key, optionally only if it is absent or unchanged.
+
+mod value;
+
+use kv_client::{Client, Error};
+use kv_process::errln;
+use kv_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use kv_proto::etcdserverpb::{
+    Compare, PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest, request_op::Request,
+    response_op::Response,
+};
+use kv_proto::mvccpb::KeyValue;
+
+use self::value::Source;
+use crate::{
+    caller::Caller,
+    commands::{Outcome, Session},
+    exit::{Exit, Failure},
+    fields,
+    forms::Forms,
+    json,
+    key_args::{ABSENT, PutArgs, PutExtra},
+    output,
+    text::quoted,
+};
+
+/// The result of a conditional put.
+pub(crate) enum Attempt {
+    Written(PutResponse),
+    /// Nothing was written. Contains the key as it is now, if it exists.
+    Conflict(Option<KeyValue>),
+}
+
+impl Session {
+    pub(crate) async fn put(&self, args: &PutArgs, extra: &PutExtra) -> Outcome {
+        let source = Source::of(args, extra);
+        let value = source.read().await?;
+        let is_input_empty = value.is_empty() && !matches!(source, Source::Argument(_));
+        if is_input_empty && matches!(source, Source::Stdin) && self.caller == Caller::Etcdctl {
+            return Err(Failure::usage(
+                "put has no value, and standard input is empty",
+                "nothing was sent; to store an empty value, pass '' as the value",
+            ));
+        }
+
+        let answer = Box::pin(self.send_put(args.request(value), extra)).await;
+        let answer = self.with_lease_hint(args.lease, answer).await?;
+        let shown = self.show_put(&answer, args.prev_kv);
+
+        if is_input_empty {
+            errln!(
+                "warning: {source} is empty, so {} now has an empty value",
+                quoted(&args.key)
+            );
+            self.offer_undo(answer.header.as_ref(), &args.key, b"").await;
+        }
+        shown
+    }
+
+    async fn send_put(&self, request: PutRequest, extra: &PutExtra) -> Result<PutResponse, Failure> {
+        let client = &self.client;
+        let Some(expected) = extra.expected_revision() else {
+            return Ok(match extra.ttl_s {
+                Some(ttl_s) => client.put_with_ttl(request, ttl_s).await?.0,
+                None => client.put(request).await?,
+            });
+        };
+
+        let key = request.key.clone();
+        let attempt = match extra.ttl_s {
+            Some(ttl_s) => put_with_ttl_if(client, request, ttl_s, expected).await?,
+            None => put_if(client, request, expected).await?,
+        };
+        match attempt {
+            Attempt::Written(answer) => Ok(answer),
+            Attempt::Conflict(current) => Err(conflict(&key, expected, current.as_ref())),
+        }
+    }
+
+    pub(crate) fn show_put(&self, answer: &PutResponse, has_prev_kv: bool) -> Outcome {
+        let forms = Forms::new(
+            || json::put(answer),
+            || output::put(answer, self.global.notation()),
+        )
+        .fields(|| fields::put(answer))
+        .protobuf(answer);
+        self.show(if has_prev_kv {
+            forms.table(|| output::kv_table(answer.prev_kv.as_slice()))
+        } else {
+            forms
+        })
+    }
+}
+
+/// Writes a key if its last change has the revision `expected`, which can be [`ABSENT`].
+pub(crate) async fn put_if(client: &Client, put: PutRequest, expected: i64) -> Result<Attempt, Error> {
+    let mut answer = client.txn(transaction(put, expected)).await?;
+    let (prev_kv, current) = match answer.responses.pop().and_then(|op| op.response) {
+        Some(Response::ResponsePut(put)) => (put.prev_kv, None),
+        Some(Response::ResponseRange(mut range)) => (None, range.kvs.pop()),
+        _ => (None, None),
+    };
+
+    if !answer.succeeded {
+        return Ok(Attempt::Conflict(current));
+    }
+    // The headers within a transaction have only the revision.
+    let header = answer.header;
+    Ok(Attempt::Written(PutResponse { header, prev_kv }))
+}
+
+fn transaction(put: PutRequest, expected: i64) -> TxnRequest {
+    let is_unchanged = Compare {
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Mod.into(),
+        key: put.key.clone(),
+        target_union: Some(TargetUnion::ModRevision(expected)),
+        ..Compare::default()
+    };
+    let read = RangeRequest {
+        key: put.key.clone(),
+        ..RangeRequest::default()
+    };
+
+    let only = |request| {
+        vec![RequestOp {
+            request: Some(request),
+        }]
+    };
+    TxnRequest {
+        compare: vec![is_unchanged],
+        success: only(Request::RequestPut(put)),
+        failure: only(Request::RequestRange(read)),
+    }
+}
+
+async fn put_with_ttl_if(
+    client: &Client,
+    put: PutRequest,
+    ttl_s: i64,
+    expected: i64,
+) -> Result<Attempt, Error> {
+    let lease = client.lease_grant(ttl_s, 0).await?.id;
+    let attempt = put_if(client, PutRequest { lease, ..put }, expected).await;
+
+    if matches!(attempt, Ok(Attempt::Conflict(_)) | Err(Error::Rejected { .. })) {
+        // If this fails too, the lease still expires.
+        let _ = client.lease_revoke(lease).await;
+    }
+    attempt
+}
+
+fn conflict(key: &[u8], expected: i64, current: Option<&KeyValue>) -> Failure {
+    let read_again = "read the key again; `get -w table` shows its value and revision";
+    let (state, advice) = match current.map(|kv| kv.mod_revision) {
+        None => ("does not exist".to_owned(), "--if-absent creates it"),
+        Some(revision) if expected == ABSENT => {
+            (format!("already exists, at revision {revision}"), read_again)
+        }
+        Some(revision) => (
+            format!("was last changed at revision {revision}, not {expected}"),
+            read_again,
+        ),
+    };
+    Failure::new(
+        Exit::CompareFailed,
+        format!("key {} {state}", quoted(key)),
+        format!("nothing was changed; {advice}"),
+    )
+}

@@ -1,0 +1,71 @@
+//! Tells the user how to get back what a command has deleted or overwritten.
+
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use kv_client::{Client, Code, Error, When};
+use kv_process::errln;
+use kv_proto::etcdserverpb::ResponseHeader;
+
+use crate::pasteable::{Pasteable, key_arguments};
+
+/// The write is done, so its hint must not hold up the command for long.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Prints the command that reverses the write with this header, which has changed these keys.
+pub(crate) async fn offer_undo(
+    client: &Client,
+    pasteable: &Pasteable,
+    header: Option<&ResponseHeader>,
+    (key, range_end): (&[u8], &[u8]),
+) {
+    let Some(&ResponseHeader { revision, .. }) = header else {
+        return;
+    };
+
+    if lacks_undo(client, revision).await {
+        errln!(
+            "this server has no undo; to read the previous state: {} {}",
+            pasteable.command(&format!("get --rev {}", revision - 1)),
+            key_arguments(key, range_end)
+        );
+        return;
+    }
+
+    let is_range = !range_end.is_empty();
+    let mut words = format!("undo {revision}");
+    if is_range {
+        // Running programs write some of their keys again at once, which must not block the rest.
+        words += " --keep-later";
+    }
+    words += unattended_flag();
+    if is_range && !std::io::stdin().is_terminal() {
+        words += " --in-parts";
+    }
+    errln!("to undo this: {}", pasteable.command(&words));
+}
+
+/// The command that reverses all parts of a rewrite, of which `revision` is one.
+pub(crate) fn undo_all_parts(pasteable: &Pasteable, revision: i64) -> String {
+    pasteable.command(&format!("undo {revision} --all-parts{}", unattended_flag()))
+}
+
+/// Without a terminal, `undo` cannot ask for confirmation.
+fn unattended_flag() -> &'static str {
+    if std::io::stdin().is_terminal() {
+        ""
+    } else {
+        " --yes"
+    }
+}
+
+async fn lacks_undo(client: &Client, revision: i64) -> bool {
+    let probe = Box::pin(client.revision_at(When::Revision(revision)));
+    matches!(
+        tokio::time::timeout(PROBE_TIMEOUT, probe).await,
+        Ok(Err(Error::Rejected {
+            code: Code::Unimplemented,
+            ..
+        }))
+    )
+}
