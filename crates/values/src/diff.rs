@@ -1,10 +1,13 @@
 //! The lines in which two values differ.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::{HashMap, HashSet},
+    time::{Duration, Instant},
+};
 
-use similar::{Algorithm, ChangeTag};
+use similar::{Algorithm, ChangeTag, DiffOp};
 
-use crate::lines;
+use crate::{kubernetes, lines};
 
 /// Lines around a difference.
 const CONTEXT_LINES: usize = 2;
@@ -16,23 +19,30 @@ const SEARCH_TIME_MAX: Duration = Duration::from_millis(50);
 /// As in a unified diff, each line begins with `- `, `+ ` or two spaces. `…` stands for lines that are left out, and remarks have
 /// parentheses. `None` is a key that does not exist.
 pub fn diff(before: Option<&[u8]>, after: Option<&[u8]>) -> String {
-    let [mut old, mut new] = [before, after].map(|value| value.map(lines::of).unwrap_or_default());
-    if [before, after].into_iter().flatten().all(has_only_crlf) {
+    let values = [before, after];
+    let [mut old, mut new] = values.map(|value| value.map(lines::of).unwrap_or_default());
+    let is_json = |value: &[u8]| value.starts_with(b"{");
+    if old == new && values.into_iter().flatten().all(is_json) {
+        // The fields of a custom resource do not show all of its structure.
+        [old, new] = values.map(|value| value.map(lines::undecoded).unwrap_or_default());
+    }
+
+    if values.into_iter().flatten().all(has_only_crlf) {
         for line in old.iter_mut().chain(&mut new).filter(|line| line.ends_with('\r')) {
             line.pop();
         }
     }
-    if old != new {
-        return hunks(&old, &new);
+
+    let shown = hunks(&old, &new) + &remarks(before, after);
+    if !shown.is_empty() {
+        return shown;
     }
+
     let remark = match (before, after) {
         (None, None) => return String::new(),
         (None, _) | (_, None) => "an empty value",
         (Some(before), Some(after)) if before == after => "the same value",
-        (Some(before), Some(after)) if before.trim_ascii_end() == after.trim_ascii_end() => {
-            "only the line feed at the end differs"
-        }
-        (Some(before), _) if crate::kubernetes::title(before).is_some() => {
+        (Some(before), _) if kubernetes::title(before).is_some() => {
             "only managedFields or the encoding differ"
         }
         _ => "only the encoding or the layout differs",
@@ -42,7 +52,46 @@ pub fn diff(before: Option<&[u8]>, after: Option<&[u8]>) -> String {
 
 /// If not, carriage returns are shown, because they may be what has changed.
 fn has_only_crlf(value: &[u8]) -> bool {
-    lines::text(value).is_some_and(|text| text.matches('\n').count() == text.matches("\r\n").count())
+    lines::text(value).is_some_and(|text| !text.split("\r\n").any(|line| line.contains(['\r', '\n'])))
+}
+
+/// The differences between two texts that their lines do not show.
+fn remarks(before: Option<&[u8]>, after: Option<&[u8]>) -> String {
+    let [old, new] = [before, after].map(|value| {
+        let value = value.filter(|value| kubernetes::title(value).is_none())?;
+        Some((lines::encoding(value), lines::text(value)?.ends_with('\n')))
+    });
+
+    let encoding = match (old, new) {
+        (Some((old, _)), Some((new, _))) if old != new => format!("(encoding: {old} -> {new})\n"),
+        (Some((only, _)), None) | (None, Some((only, _))) if only != lines::UTF_8 => {
+            format!("(encoding: {only})\n")
+        }
+        _ => String::new(),
+    };
+    let end = match (old, new) {
+        (Some((_, false)), Some((_, true))) => "(a line break is added at the end)\n",
+        (Some((_, true)), Some((_, false))) => "(the line break at the end is removed)\n",
+        _ => "",
+    };
+    encoding + end
+}
+
+/// The lines that an edit replaces with different ones that would look the same, and those replacements.
+fn lookalikes<'a>(edit: &DiffOp, old: &'a [String], new: &'a [String]) -> HashSet<&'a String> {
+    if !matches!(edit, DiffOp::Replace { .. }) {
+        return HashSet::new();
+    }
+
+    let look = |line: &str| lines::shown(line).trim_end().replace('\t', " ");
+    let removed: HashMap<_, _> = old[edit.old_range()]
+        .iter()
+        .map(|line| (look(line), line))
+        .collect();
+    let pairs = new[edit.new_range()]
+        .iter()
+        .filter_map(|line| Some([*removed.get(&look(line))?, line]));
+    pairs.filter(|[old, new]| old != new).flatten().collect()
 }
 
 fn hunks(old: &[String], new: &[String]) -> String {
@@ -54,10 +103,17 @@ fn hunks(old: &[String], new: &[String]) -> String {
         if !out.is_empty() && left_out == 0 {
             out += "…\n";
         }
+
+        let unclear: HashSet<_> = hunk.iter().flat_map(|edit| lookalikes(edit, old, new)).collect();
         for (tag, lines) in hunk.iter().flat_map(|edit| edit.iter_slices(old, new)) {
             for line in lines {
                 if out.len() < DIFF_BYTES_MAX {
-                    out += &format!("{tag} {}\n", lines::shown(line));
+                    let show = if unclear.contains(line) {
+                        lines::quoted
+                    } else {
+                        lines::shown
+                    };
+                    out += &format!("{tag} {}\n", show(line));
                 } else {
                     left_out += usize::from(tag != ChangeTag::Equal);
                 }
@@ -129,11 +185,20 @@ mod tests {
     #[test]
     fn invisible_differences_are_named() {
         assert_eq!(of("a\n", "a\r\n"), "- a\n+ a\\r\n");
-        assert_eq!(of("a", "a\n"), "(only the line feed at the end differs)\n");
+        assert_eq!(of("a", "a\r"), "- a\n+ a\\r\n");
+        assert_eq!(of("a", "a\n"), "(a line break is added at the end)\n");
         assert_eq!(
-            of("a", "\u{feff}a"),
-            "(only the encoding or the layout differs)\n"
+            of("a\n", "b"),
+            "- a\n+ b\n(the line break at the end is removed)\n"
         );
+        assert_eq!(
+            of("a", "\u{feff}b"),
+            "- a\n+ b\n(encoding: UTF-8 -> UTF-8 with a byte order mark)\n"
+        );
+        assert_eq!(diff(None, Some(b"\xff\xfea\0")), "+ a\n(encoding: UTF-16LE)\n");
+        assert_eq!(of("a b", "a\u{a0}b\u{200b}"), "- a b\n+ a\\u00a0b\\u200b\n");
+        assert_eq!(of("a", "a "), "- \"a\"\n+ \"a \"\n");
+        assert_eq!(of("a\\r", "a\r"), "- \"a\\\\r\"\n+ \"a\\r\"\n");
         assert_eq!(of("a", "a"), "(the same value)\n");
         assert_eq!(diff(None, Some(b"")), "(an empty value)\n");
         assert_eq!(diff(Some(b"\0\xff"), None), "- base64:AP8=\n");

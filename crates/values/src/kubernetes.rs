@@ -7,7 +7,10 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use kv_process::{plain::plain, time};
 use serde_json::Value;
 
-use crate::protobuf::{Field, Message};
+use crate::{
+    json::{Tokens, unquoted},
+    protobuf::{Field, Message},
+};
 
 const ENVELOPE: &[u8] = b"k8s\0";
 const ENCRYPTED: &[u8] = b"k8s:enc:";
@@ -104,7 +107,7 @@ pub(crate) fn fields(value: &[u8]) -> Option<Vec<String>> {
             lines.text("kind", &types.text(2));
             lines.message("", &body, 0);
         }
-        Object::Json(object) => lines.json("", &object),
+        Object::Json(_) => lines.json("", &mut Tokens(str::from_utf8(value).ok()?)),
     }
     Some(lines.0).filter(|lines| lines.len() <= LINES_MAX)
 }
@@ -179,18 +182,31 @@ impl Lines {
         let text = if text.is_empty() { "\"\"" } else { text };
         let room = (LINES_MAX + 1).saturating_sub(self.0.len());
         self.0
-            .extend(text.lines().take(room).map(|line| format!("{path}: {line}")));
+            .extend(text.split('\n').take(room).map(|line| format!("{path}: {line}")));
     }
 
-    fn json(&mut self, path: &str, value: &Value) {
-        match value {
-            _ if path == MANAGED_FIELDS => {}
-            Value::Object(fields) if !fields.is_empty() => fields
-                .iter()
-                .for_each(|(name, field)| self.json(&joined(path, name), field)),
-            Value::Array(items) if !items.is_empty() => items.iter().for_each(|item| self.json(path, item)),
-            Value::String(text) => self.text(path, text),
-            other => self.text(path, &other.to_string()),
+    /// Adds the next value. `Object::parse` has checked its syntax, and limited its depth.
+    fn json(&mut self, path: &str, tokens: &mut Tokens<'_>) {
+        let earlier_lines = self.0.len();
+        match tokens.next().unwrap_or_default() {
+            "{" if tokens.take_end() => self.text(path, "{}"),
+            "[" if tokens.take_end() => self.text(path, "[]"),
+            "{" => {
+                while !tokens.take_end() {
+                    let name = unquoted(tokens.next().unwrap_or_default());
+                    self.json(&joined(path, name), tokens);
+                }
+            }
+            "[" => {
+                while !tokens.take_end() {
+                    self.json(path, tokens);
+                }
+            }
+            literal => self.text(path, unquoted(literal)),
+        }
+
+        if path == MANAGED_FIELDS {
+            self.0.truncate(earlier_lines);
         }
     }
 
@@ -302,6 +318,39 @@ mod tests {
                 .ends_with("- spec.size: 1\n+ spec.size: 2\n")
         );
         assert_eq!(title(br#"{"kind":"blue"}"#), None);
+    }
+
+    fn resource(fields: &str) -> Vec<u8> {
+        format!(r#"{{"kind":"A","metadata":{{"managedFields":[{{"a":1}}]}},{fields}}}"#).into_bytes()
+    }
+
+    #[test]
+    fn a_custom_resource_keeps_its_literals_and_their_order() {
+        let value = resource(r#""z":123456789012345678901,"a":[1.10, 1e3,{},[ ]],"a":"1","s":"\u00e9\"]\\""#);
+        let expected = [
+            "kind: A",
+            "z: 123456789012345678901",
+            "a: 1.10",
+            "a: 1e3",
+            "a: {}",
+            "a: []",
+            r#"a: "1""#,
+            r#"s: "\u00e9\"]\\""#,
+        ];
+        assert_eq!(fields(&value).unwrap(), expected);
+    }
+
+    #[test]
+    fn resources_with_the_same_fields_are_compared_as_text() {
+        let diff = diff(Some(&resource(r#""a":1"#)), Some(&resource(r#""a":[1]"#)));
+        assert!(diff.ends_with("\"a\":[1]}\n"), "{diff}");
+    }
+
+    #[test]
+    fn a_field_keeps_its_line_ends() {
+        let mut lines = Lines::default();
+        lines.data("password", b"secret\r\n");
+        assert_eq!(lines.0, ["password: secret\r", "password: "]);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! terminal show the same output. No result contains terminal control characters other than line feeds and tabs.
 
 mod diff;
+mod json;
 mod kubernetes;
 mod lines;
 mod protobuf;

@@ -11,6 +11,9 @@ const LINE_BYTES_MAX: usize = 200;
 const BASE64_BYTES: usize = 57;
 /// Text has at most one byte in so many that is a control character or not UTF-8.
 const ODD_ONE_IN: usize = 8;
+/// Characters that look like nothing or like a space, and are not control characters.
+const INVISIBLE: [char; 5] = ['\u{a0}', '\u{ad}', '\u{200b}', '\u{2060}', '\u{feff}'];
+pub(crate) const UTF_8: &str = "UTF-8";
 
 /// An object of Kubernetes with a line for each field; `None` if the value is something else.
 pub fn decoded(value: &[u8]) -> Option<String> {
@@ -20,10 +23,16 @@ pub fn decoded(value: &[u8]) -> Option<String> {
 
 /// The lines of a value. They keep their carriage returns, and are not escaped yet.
 pub(crate) fn of(value: &[u8]) -> Vec<String> {
-    let whole = kubernetes::fields(value)
-        .or_else(|| Some(text(value)?.split_terminator('\n').map(str::to_owned).collect()));
-    match whole {
-        Some(lines) => lines.iter().flat_map(|line| pieces(line)).collect(),
+    match kubernetes::fields(value) {
+        Some(fields) => fields.iter().flat_map(|line| pieces(line)).collect(),
+        None => undecoded(value),
+    }
+}
+
+/// Like [`of`], but treats an object of Kubernetes as any other value.
+pub(crate) fn undecoded(value: &[u8]) -> Vec<String> {
+    match text(value) {
+        Some(text) => text.split_terminator('\n').flat_map(pieces).collect(),
         None => value
             .chunks(BASE64_BYTES)
             .map(|chunk| format!("base64:{}", STANDARD.encode(chunk)))
@@ -31,9 +40,33 @@ pub(crate) fn of(value: &[u8]) -> Vec<String> {
     }
 }
 
-/// Escapes a line so that a terminal displays it without interpreting it.
+/// Escapes what a terminal would interpret, or would not show.
 pub(crate) fn shown(line: &str) -> String {
-    line.split('\t').map(plain).collect::<Vec<_>>().join("\t")
+    let mut shown = line.split('\t').map(plain).collect::<Vec<_>>().join("\t");
+    for c in INVISIBLE.into_iter().filter(|c| line.contains(*c)) {
+        shown = shown.replace(c, &format!("\\u{:04x}", u32::from(c)));
+    }
+    shown
+}
+
+/// Like [`shown`], but also reveals tabs, trailing spaces, and which backslashes are stored.
+pub(crate) fn quoted(line: &str) -> String {
+    let escaped = line
+        .replace('\\', r"\\")
+        .replace('"', "\\\"")
+        .replace('\t', r"\t");
+    format!("\"{}\"", shown(&escaped))
+}
+
+/// The encoding of a text, which its lines do not show.
+pub(crate) fn encoding(value: &[u8]) -> &'static str {
+    match value {
+        _ if kv_input::decode(value).is_err() => "not UTF-8",
+        [0xff, 0xfe, ..] => "UTF-16LE",
+        [0xfe, 0xff, ..] => "UTF-16BE",
+        [0xef, 0xbb, 0xbf, ..] => "UTF-8 with a byte order mark",
+        _ => UTF_8,
+    }
 }
 
 /// The value, if it is text. Single bytes of another encoding, such as Latin-1, become `\xe9`.

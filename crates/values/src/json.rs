@@ -1,0 +1,57 @@
+//! Splits JSON into tokens as they are written. A parser would round numbers, reorder and drop fields, and
+//! rewrite escapes.
+
+/// The brackets, strings and other literals of valid JSON, without commas and colons.
+#[derive(Clone)]
+pub(crate) struct Tokens<'a>(pub(crate) &'a str);
+
+impl<'a> Iterator for Tokens<'a> {
+    type Item = &'a str;
+
+    fn next(&mut self) -> Option<&'a str> {
+        let is_separator = |c: char| c.is_ascii_whitespace() || c == ',' || c == ':';
+        let text = self.0.trim_start_matches(is_separator);
+        let length = match text.bytes().next()? {
+            b'{' | b'}' | b'[' | b']' => Some(1),
+            b'"' => string_length(text),
+            _ => text.find(|c| is_separator(c) || c == '}' || c == ']'),
+        };
+
+        let (token, rest) = text.split_at(length.unwrap_or(text.len()));
+        self.0 = rest;
+        Some(token)
+    }
+}
+
+impl Tokens<'_> {
+    /// Consumes the next token if it ends an object or an array. The end of the text counts as one.
+    pub(crate) fn take_end(&mut self) -> bool {
+        let is_end = matches!(self.clone().next(), None | Some("}" | "]"));
+        if is_end {
+            self.next();
+        }
+        is_end
+    }
+}
+
+/// The length of the string at the start of a text, with its quotes.
+fn string_length(text: &str) -> Option<usize> {
+    let mut at = 1;
+    loop {
+        match text.as_bytes().get(at)? {
+            b'"' => return Some(at + 1),
+            b'\\' => at += 2,
+            _ => at += 1,
+        }
+    }
+}
+
+/// Removes the quotes of a string, unless it could then be mistaken for another value, as `"1"` could.
+pub(crate) fn unquoted(token: &str) -> &str {
+    let is_clear = |text: &&str| {
+        let is_literal = text.parse::<f64>().is_ok() || ["true", "false", "null", "{}", "[]"].contains(text);
+        !is_literal && !text.is_empty() && !text.contains('\\') && text.trim() == *text
+    };
+    let text = token.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
+    text.filter(is_clear).unwrap_or(token)
+}
