@@ -1,6 +1,7 @@
 // What the keys below `services/` say. The balancer has the full rules (loadbalancer/src/services): only plain mistakes are found here.
 
-import { decodeBytes, nameOf } from "./api.js";
+import { decodeBytes } from "./api.js";
+import { fromBytes, isUtf8 } from "./text.js";
 
 export const PREFIX = "services/";
 const SERVICE = /^[A-Za-z0-9._-]+$/;
@@ -60,19 +61,15 @@ const tag = (key) => key.reduce((hash, byte) => Math.imul(hash ^ byte, 0x0100019
 /** A key with its value, as etcd's JSON has them: an instance, a reservation, or something with a `mistake`. */
 function entry(kv) {
   const bytes = decodeBytes(kv.key);
-  const key = nameOf(bytes);
+  const key = fromBytes(bytes);
   const [service, ...rest] = key.slice(PREFIX.length).split("/");
   const fields = fieldsOf(decodeBytes(kv.value));
   const common = { id: `${kv.key} ${kv.mod_revision}`, key, service, lease: kv.lease ?? null };
-  const isUtf8 = new TextEncoder().encode(key).length === bytes.length;
-  const found = isUtf8 ? mistake(service, rest.length > 0, fields) : "The key must be UTF-8.";
-  // The page Keys cannot search for other keys, so their link leads to a folder.
-  const target = isUtf8 && !/[\r\n]/.test(key) ? key : SERVICE.test(service) ? `${PREFIX}${service}/` : PREFIX;
-  if (found) return { ...common, target, mistake: found };
+  const found = isUtf8(key) ? mistake(service, rest.length > 0, fields) : "The key must be UTF-8.";
+  if (found) return { ...common, mistake: found };
   const address = trimmed(fields.address);
   return {
     ...common,
-    target,
     address,
     tag: tag(bytes),
     name: trimmed(fields.name) || trimmed(fields.host) || address,

@@ -1,5 +1,7 @@
 // Requests to the node that served this page. Everything here is public API: see docs/how-to/console.md.
 
+import { toBytes } from "./text.js";
+
 /** How often a request is repeated after a login. */
 const ATTEMPTS_MAX = 3;
 /** The requests for which a user can log in without a leader. */
@@ -18,6 +20,9 @@ export function onLogin(show) {
 
 /** Whether somebody has logged in. */
 export const isLoggedIn = () => token !== null;
+
+/** The user who has logged in with a password, if any. */
+export const userName = () => credentials?.name;
 
 /** Forgets the login. */
 export function logOut() {
@@ -45,6 +50,7 @@ export class Refused extends Error {
 
 /** What some of etcd's errors mean for somebody who looks at the page. */
 const MEANINGS = {
+  "etcdserver: permission denied": "Permission denied: your roles do not allow this.",
   "etcdserver: no leader": "There is no leader now. Try again when one is elected.",
   "etcdserver: request timed out": "The request timed out. The cluster may have lost quorum.",
 };
@@ -54,6 +60,9 @@ export const reason = (error) => (error instanceof Refused ? (MEANINGS[error.mes
 
 /** Whether the same request may succeed later, without a change by anybody. */
 export const isTemporary = (error) => !(error instanceof Refused) || error.status >= 500 || error.status === 429;
+
+/** Whether the user lacks a permission. */
+export const isDenied = (error) => error.status === 403;
 
 /** Whether a change may have been made despite this error. */
 export const isUnknown = (error) => !(error instanceof Refused) || error.isUnknown;
@@ -169,7 +178,7 @@ export async function* stream(method, messages, signal) {
 }
 
 /** Text as base64, for etcd's JSON. */
-export const encode = (text) => encodeBytes(new TextEncoder().encode(text));
+export const encode = (text) => encodeBytes(toBytes(text));
 
 /** Bytes as base64. */
 export function encodeBytes(bytes) {
@@ -186,29 +195,14 @@ export const percentEncoded = (bytes) =>
 export const decodeBytes = (base64 = "") => Uint8Array.from(atob(base64), (char) => char.charCodeAt(0));
 
 /** The bytes of a key or a value in the JSON of history and undo. */
-export const bytesOf = (data) => (typeof data === "string" ? new TextEncoder().encode(data) : decodeBytes(data.base64));
-
-/** Bytes as text; invalid UTF-8 is shown as replacement characters. */
-export const text = (bytes) => new TextDecoder().decode(bytes);
-
-/** A key as text. If it is not UTF-8, other bytes than ASCII are written as `\xff`, so that different keys look different. */
-export function nameOf(key) {
-  // Without its byte order mark, it would be the name of another key.
-  const name = new TextDecoder("utf-8", { ignoreBOM: true }).decode(key);
-  if (!name.includes("\ufffd")) return name;
-  const escaped = (byte) => (byte >= 0x20 && byte < 0x7f ? String.fromCharCode(byte) : `\\x${byte.toString(16).padStart(2, "0")}`);
-  return Array.from(key, escaped).join("");
-}
-
-/** A name with its invisible characters written out, as in `a\u000a`, so that different names look different. */
-export const visible = (name) => name.replace(/[\p{Cc}\p{Bidi_Control}\u200b\ufeff]/gu, (char) => `\\u${char.charCodeAt(0).toString(16).padStart(4, "0")}`);
+export const bytesOf = (data) => (typeof data === "string" ? toBytes(data) : decodeBytes(data.base64));
 
 /** The ID of a lease as the command line prints and reads it. Clients can choose negative ones. */
 export const leaseId = (decimal) => BigInt.asUintN(64, BigInt(decimal)).toString(16);
 
 /** The end of the range of all keys with a prefix, which is a text or bytes, as etcd defines it. */
 export function prefixEnd(prefix) {
-  const end = typeof prefix === "string" ? new TextEncoder().encode(prefix) : prefix.slice();
+  const end = typeof prefix === "string" ? toBytes(prefix) : prefix.slice();
   let last = end.length - 1;
   while (last >= 0 && end[last] === 0xff) last--;
   if (last < 0) return "AA==";

@@ -159,22 +159,14 @@ function open() {
   allowLogin();
   const [name = "", ...rest] = location.hash.replace(/^#\/?/, "").split("/");
   const [, title, module] = PAGES.find(([path]) => path === name) ?? PAGES[0];
-  if (page?.module === module && page.go) return page.go(decoded(rest));
+  if (page?.module === module && page.go) return page.go(rest.join("/"));
   page?.leave?.();
   const root = find("main");
   root.replaceChildren();
   document.title = `${title} · Quorate`;
-  page = { module, ...module.open(root, app, decoded(rest)) };
+  page = { module, ...module.open(root, app, rest.join("/")) };
   for (const tab of find("tabs").children) put(tab, "aria-current", tab.dataset.path === name ? "page" : null);
   refresh();
-}
-
-function decoded(parts) {
-  try {
-    return parts.map((part) => decodeURIComponent(part)).join("/");
-  } catch {
-    return "";
-  }
 }
 
 const lock = h("button", { class: "quiet", type: "button", onclick: () => (app.isUnlocked ? setLock(true) : unlock()) });

@@ -22,8 +22,8 @@ export function open(root, app) {
     h("header", { class: "state" }, h("h1", {}, "Backups"), h("p", { class: "soft" }, "A backup contains all keys, leases and users at one revision. Nodes keep serving while it is taken.")),
     archive.element,
     standby.element,
-    h("section", { class: "card" }, h("h2", {}, "Take a backup now"), h("p", {}, "The file is saved on this computer. ", size), h("div", { class: "action" }, button, command("quorate snapshot save backup.db")), state),
-    h("section", { class: "card" }, h("h2", {}, "Restore a backup"), h("p", {}, "Restoring creates a new cluster and does not change the old one. Copy the same file to each machine of the new cluster, and run there:"), command("quorate snapshot restore backup.db --data-dir DIR"), h("p", {}, "Then start a node on each of them. For three machines with the addresses A, B and C, this is the command on A:"), command(START), h("p", {}, WITH_TLS)),
+    h("section", { class: "card spaced" }, h("h2", {}, "Take a backup now"), h("p", {}, "The file is saved on this computer. ", size), h("div", { class: "action" }, button, command("quorate snapshot save backup.db")), state),
+    h("section", { class: "card spaced" }, h("h2", {}, "Restore a backup"), h("p", {}, "Restoring creates a new cluster and does not change the old one. Copy the same file to each machine of the new cluster, and run there:"), command("quorate snapshot restore backup.db --data-dir DIR"), h("p", {}, "Then start a node on each of them. For three machines with the addresses A, B and C, this is the command on A:"), command(START), h("p", {}, WITH_TLS)),
   );
 
   async function save() {

@@ -1,11 +1,12 @@
 // The first page: who leads, how far each member is, what is wrong, and what happened.
 
-import { etcd, request, visible } from "./api.js";
+import { link } from "./address.js";
+import { etcd, request } from "./api.js";
 import { ago, bytes, clockTime, command, grouped, h, keep, keyCount, number, put, s, say, setCommand, span } from "./dom.js";
 import { charts } from "./charts.js";
-import { link } from "./keys.js";
 import { undo } from "./lesson.js";
 import { HEALTH, picture, word } from "./picture.js";
+import { visible } from "./text.js";
 import * as trace from "./trace.js";
 
 /** A figure that is older than this is greyed. */
@@ -38,7 +39,7 @@ export function open(root, app) {
   const lesson = app.lesson.panel(app);
   if (lesson) root.append(lesson);
   root.append(
-    h("header", { class: "state" }, parts.summary, parts.detail, parts.standby, parts.archive, parts.learners, h("p", { class: "soft" }, "New to this? ", h("a", { href: "raft.html" }, "How Raft works here"))),
+    h("header", { class: "state summary" }, parts.summary, parts.detail, parts.standby, parts.archive, parts.learners, h("p", { class: "soft" }, "New to this? ", h("a", { href: "raft.html" }, "How Raft works here"))),
     parts.problems,
     parts.alarms,
     h("div", { class: "overview" }, h("section", { class: "card" }, parts.picture, parts.caption), h("section", { class: "card" }, parts.charts)),
@@ -57,6 +58,8 @@ export function open(root, app) {
     // Last, because its height changes, and would move buttons away from under the pointer.
     load.element,
   );
+  // The tour refers to the cards, so a problem must not push them out of the window.
+  if (lesson) parts.problems.before(parts.members);
   const chart = charts(parts.charts);
   return {
     update({ report, history }) {
@@ -185,16 +188,16 @@ function card({ id }) {
     "li",
     { class: "card member", id: `member-${id}`, tabIndex: -1 },
     h("header", {}, h("h2", {}), h("span", { class: "badge" }), h("span", { class: "soft" })),
-    h("p", { class: "notes" }),
+    h("div", { class: "faults" }),
     h("div", { class: "strip", role: "img" }, h("div", { class: "older", title: "Earlier terms" }), h("div", { class: "terms" }), h("div", { class: "marks" })),
     h("p", { class: "indexes soft", title: "Committed: a majority has the entry on disk. Applied: it is part of this node's data. Snapshot: the data is on disk, so the entry can be purged" }),
     h("dl", {}, FIGURES.map(([name, title]) => h("div", { title }, h("dt", {}, name), h("dd", {})))),
-    h("div", { class: "faults" }),
+    h("p", { class: "notes" }),
   );
 }
 
 function update(element, member, app, report) {
-  const [header, notes, strip, indexes, figures, faults] = element.children;
+  const [header, faults, strip, indexes, figures, notes] = element.children;
   const [name, badge, detail] = header.children;
   const age = member.age_ms === null ? null : member.age_ms + app.age();
   const isOld = age === null || age > OLD_MS;
@@ -209,11 +212,7 @@ function update(element, member, app, report) {
   strip.hidden = indexes.hidden = figures.hidden = !node;
   if (!node) return;
   log(strip, indexes, member, report);
-  FIGURES.forEach(([, , figure], at) => {
-    const value = figure(member);
-    figures.children[at].hidden = value === null || value === undefined;
-    say(figures.children[at].lastChild, value ?? "");
-  });
+  FIGURES.forEach(([, , figure], at) => say(figures.children[at].lastChild, figure(member) ?? "–"));
 }
 
 /** `healthy`, or `unreachable for 34 s` */

@@ -1,6 +1,7 @@
 // Shows the difference between two texts, line by line.
 
 import { h } from "./dom.js";
+import { indented, marked } from "./value.js";
 
 /** Longer texts are not compared line by line, because that takes the product of their lengths. */
 const LINES_MAX = 1000;
@@ -31,36 +32,47 @@ export function compare(before, after) {
   return lines;
 }
 
-/** JSON on several lines, and other text as it is. */
-function readable(text) {
-  if (text === null) return null;
-  try {
-    const value = JSON.parse(text);
-    return typeof value === "object" ? JSON.stringify(value, null, 2) : text;
-  } catch {
-    return text;
-  }
-}
-
 /** What the marks of `compare` mean, in words of the same length. */
 const LABELS = { "-": "old: ", "+": "new: ", " ": "     " };
 
+const TAGS = { "-": "del", "+": "ins", " ": "span" };
+
+/** In a changed line, tabs and trailing spaces are shaded, because they may be all that differs. */
+function lineElement(mark, line) {
+  const parts = mark === " " ? [line] : line.split(/(\t+|(?<! ) +$)/);
+  const shown = parts.flatMap((part, at) => (at % 2 ? h("span", { class: "space" }, part) : marked(part)));
+  return h(TAGS[mark], {}, LABELS[mark], shown, "\n");
+}
+
+/** JSON is compared with indentation, unless that would hide the difference. */
+function comparable(texts) {
+  const [before, after] = texts.map((text) => text && (indented(text) ?? text));
+  return before === after ? texts : [before, after];
+}
+
+/** What the lines of a difference hardly show, or null. */
+function remark(before, after) {
+  if (before === after) return "the same value";
+  if (after === "" || before === "") return `the ${after === "" ? "new" : "old"} value is empty`;
+  const [a, b] = [before, after].map((text) => text?.replace(/[ \t\r\n]/g, ""));
+  return a === b ? "only white space differs" : null;
+}
+
 /** The difference as an element, with one unchanged line around each change. */
 export function difference(before, after) {
-  const lines = compare(readable(before), readable(after));
+  const lines = compare(...comparable([before, after]));
   const isChanged = (at) => at in lines && lines[at][0] !== " ";
   const isShown = lines.map((_, at) => isChanged(at - 1) || isChanged(at) || isChanged(at + 1));
-  const tag = { "-": "del", "+": "ins", " ": "span" };
   const shown = lines.map(([mark, line], at) => {
-    if (isShown[at]) return h(tag[mark], {}, `${LABELS[mark]}${line}\n`);
-    return isShown[at - 1] ?? true ? h("span", {}, `${LABELS[" "]}…\n`) : null;
+    if (isShown[at]) return lineElement(mark, line);
+    return isShown[at - 1] ?? true ? lineElement(" ", "…") : null;
   });
-  return h("pre", { class: "diff" }, shown);
+  const note = remark(before, after);
+  return h("pre", { class: "diff" }, shown, note && lineElement(" ", `(${note})`));
 }
 
 /** A difference that the node has computed, as an element. Each line begins with its mark and a space, unless it is a remark. */
 export function computed(diff) {
-  const tags = { "-": "del", "+": "ins", " ": "span" };
-  const shown = diff.trimEnd().split("\n").map((line) => (line[0] in tags ? [line[0], line.slice(2)] : [" ", line]));
-  return h("pre", { class: "diff" }, shown.map(([mark, line]) => h(tags[mark], {}, `${LABELS[mark]}${line}\n`)));
+  const lines = diff.replace(/\n$/, "").split("\n");
+  return h("pre", { class: "diff" }, lines.map((line) => (line[0] in TAGS ? lineElement(line[0], line.slice(2)) : lineElement(" ", line))));
 }

@@ -1,9 +1,11 @@
 // Who changed a key or a folder and when, and keys that were deleted. All of that is kept until it is compacted.
 
-import { bytesOf, decodeBytes, encode, encodeBytes, etcd, nameOf, percentEncoded, reason, Refused, request, stream, visible } from "./api.js";
+import { bytesOf, decodeBytes, encode, encodeBytes, etcd, percentEncoded, reason, Refused, request, stream } from "./api.js";
+import { checkerExclusion, checkerSwitch } from "./checker.js";
 import { clockTime, h, keyCount, number, put, say, setBusy } from "./dom.js";
 import { oneTabStop } from "./focus.js";
 import { compared, moment, MOMENTS, scope, titleOf, unreadMoment } from "./restore.js";
+import { fromBytes, toBytes, visible } from "./text.js";
 
 /** Number of revisions that are shown at a time. */
 const REVISIONS = 10;
@@ -131,7 +133,7 @@ function authorOf({ kind, user, lease }) {
 
 /** Who has written a key at a revision, such as `ada from 10.0.0.9`, or null if that says nothing. */
 export async function writer(key, revision) {
-  const query = `key=${percentEncoded(new TextEncoder().encode(key))}&limit=1&until=${revision}&consistency=serializable`;
+  const query = `key=${percentEncoded(toBytes(key))}&limit=1&until=${revision}&consistency=serializable`;
   const { author } = (await (await request("GET", `/v1/history?${query}`)).json()).revisions[0] ?? {};
   const parts = [author?.user, author?.address].filter(Boolean);
   return parts.length ? visible(parts.join(" from ")) : null;
@@ -216,7 +218,7 @@ export function folderHistory(prefix, { choose, undo, restore }, signal) {
       list.append(...revisions.filter(({ revision }) => revision >= compacted).map((one) => row(one, one.revision > compacted)));
       return next >= compacted;
     }
-    shown.replaceChildren(list, ...pages("Show earlier changes", `${scope(prefix, true)}&keys=${NAMED}`, moment(until.value), show, signal));
+    shown.replaceChildren(list, ...pages("Show earlier changes", `${scope(prefix, true)}&keys=${NAMED}${prefix.length ? "" : checkerExclusion()}`, moment(until.value), show, signal));
   }
 
   function row(one, canUndo) {
@@ -229,7 +231,7 @@ export function folderHistory(prefix, { choose, undo, restore }, signal) {
 
   function named({ key: data, cut }) {
     const key = bytesOf(data);
-    const name = visible(nameOf(key.slice(folderLength))) || "(empty name)";
+    const name = visible(fromBytes(key.slice(folderLength))) || "(empty name)";
     return cut ? h("span", {}, `${name}…`) : h("button", { type: "button", onclick: () => choose(key) }, name);
   }
 
@@ -238,6 +240,7 @@ export function folderHistory(prefix, { choose, undo, restore }, signal) {
   return [
     h("header", {}, h("h2", {}, `History of ${title}`), h("button", { type: "button", class: "quiet", onclick: restore }, "Restore …")),
     h("form", { class: "until", onsubmit: (event) => (event.preventDefault(), load()) }, h("label", {}, "Up to revision or time", until), h("button", { class: "quiet" }, "Show")),
+    prefix.length ? "" : checkerSwitch(load),
     shown,
   ];
 }
@@ -258,7 +261,7 @@ export function bin(range, folder, { choose, review, restore }, signal) {
   async function load() {
     for (const { key, revision } of await past.next()) {
       const id = encodeBytes(key);
-      if (!known.has(id)) known.set(id, { key, revision, name: nameOf(key) });
+      if (!known.has(id)) known.set(id, { key, revision, name: fromBytes(key) });
     }
     const keys = [...known.values()];
     list.replaceChildren(...rows(keys, folder));
@@ -294,10 +297,8 @@ export function bin(range, folder, { choose, review, restore }, signal) {
 
   /** `keys` are those below `path`, the latest deletion first. */
   function folderButtons(path, keys) {
-    const [{ key, revision: last }] = keys;
-    // The path is for people: it does not tell which bytes it stands for.
-    const end = path.match(/\//g).reduce((from) => key.indexOf(SLASH, from) + 1, 0);
-    const prefix = key.slice(0, end);
+    const [{ revision: last }] = keys;
+    const prefix = toBytes(path);
     return h(
       "span",
       { class: "beside" },
@@ -308,7 +309,7 @@ export function bin(range, folder, { choose, review, restore }, signal) {
 
   function single({ key, name, revision }, folder) {
     const when = h("span", { class: "soft" }, ` deleted at revision ${number(revision)}`);
-    const show = h("button", { type: "button", onclick: () => choose(key) }, visible(name.slice(folder.length)) || "(empty name)", when);
+    const show = h("button", { type: "button", "data-key": encodeBytes(key), onclick: () => choose(key) }, visible(name.slice(folder.length)) || "(empty name)", when);
     return [show, h("span", { class: "beside" }, restoreButton(visible(name), () => restore({ key, last: revision })))];
   }
 

@@ -1,10 +1,13 @@
 // Leases, and the locks and elections that are built on them.
 
-import { decodeBytes, encode, etcd, leaseId, prefixEnd, reason, text } from "./api.js";
+import { LEASED_KEYS_MAX, readableLeases } from "./access.js";
+import { decodeBytes, encode, etcd, isDenied, leaseId, prefixEnd, reason, userName } from "./api.js";
+import { checkerSwitch, isLeaseShown } from "./checker.js";
 import { command, empty, h, keep, number, put, say, span } from "./dom.js";
 import { oneTabStop } from "./focus.js";
 import { ages, between, deleted, writer } from "./history.js";
 import { matches, omitted, row, searchField, table } from "./table.js";
+import { fromBytes, visible } from "./text.js";
 
 /** Interval at which the page is loaded again. */
 const REFRESH_MS = 3000;
@@ -27,9 +30,15 @@ const queueOf = (key, lease) => (key.endsWith(`/${hex(lease)}`) ? key.slice(0, k
 const left = (ends) => span(Math.max(0, ends - performance.now()));
 
 /** A lease with the names of its keys, and when it ends unless it is renewed. */
-async function details(ID) {
-  const { TTL = 0, keys = [], grantedTTL } = await etcd("lease/timetolive", { ID, keys: true });
-  return { ID, grantedTTL, isOver: Number(TTL) < 0, ends: performance.now() + TTL * 1000, keys: keys.map((key) => text(decodeBytes(key))) };
+async function details(ID, readable) {
+  // Asking for the keys fails if one is forbidden, so a restricted user brings the readable ones.
+  const { TTL = 0, keys = readable ?? [], grantedTTL } = await etcd("lease/timetolive", { ID, keys: !readable });
+  return { ID, grantedTTL, isOver: Number(TTL) < 0, ends: performance.now() + TTL * 1000, keys: keys.map((key) => fromBytes(decodeBytes(key))) };
+}
+
+function aboutRestriction({ isComplete }) {
+  if (!userName()) return "Listing leases requires permission to read all their keys.";
+  return `Only the leases of ${isComplete ? "keys" : `the first ${number(LEASED_KEYS_MAX)} keys`} that you may read are shown.`;
 }
 
 export function open(root, app) {
@@ -39,6 +48,7 @@ export function open(root, app) {
   const [moreQueues, moreLeases] = [h("p", { class: "soft" }), h("p", { class: "soft", role: "status" })];
   const filter = searchField("Search by lock name or lease ID", () => wake());
   const partial = h("p", { class: "soft" });
+  const restricted = h("p", { class: "soft" });
   const problem = h("p", { class: "bad", role: "status", hidden: true });
   const none = h("div", { class: "card", hidden: true }, empty("No locks are held", ["To try it: ", command("quorate lock backup sleep 60")]));
   const content = h(
@@ -52,7 +62,8 @@ export function open(root, app) {
   root.append(
     h("header", { class: "state" }, h("h1", {}, "Leases, locks and elections")),
     h("p", { class: "soft" }, "Clients coordinate through locks and elections, which are separate from the cluster's own leader election. The first client in a queue is the holder. When a lease expires, its keys are deleted, so a crashed client cannot keep a lock."),
-    h("div", { class: "toolbar" }, filter),
+    h("div", { class: "toolbar" }, filter, checkerSwitch(() => (names.clear(), wake()))),
+    restricted,
     partial,
     problem,
     content,
@@ -70,19 +81,34 @@ export function open(root, app) {
   /** Ends the pause between two loads. */
   let wake = () => {};
   const leaving = new AbortController();
+  /** What a restricted user may read, and the refused queues. Asking again would flood the audit log. */
+  let readable = null;
+  const denied = new Set();
+  const detailsOf = (ID) => details(ID, readable && (readable.keys.get(ID) ?? []));
+
+  async function leaseIds() {
+    try {
+      if (!readable) return ((await etcd("lease/leases")).leases ?? []).map(({ ID }) => ID);
+    } catch (error) {
+      if (!isDenied(error)) throw error;
+    }
+
+    readable = await readableLeases();
+    say(restricted, aboutRestriction(readable));
+    return [...readable.keys.keys()];
+  }
 
   async function load() {
-    const { leases: all = [] } = await etcd("lease/leases");
     // The API lists them by their ends, which change with every renewal. Rows must not move under the pointer.
-    const ids = all.map(({ ID }) => ID).sort();
+    const ids = (await leaseIds()).filter(isLeaseShown).sort();
     const wanted = ids.filter((ID) => matches(filter, [leaseId(ID)]));
     const first = new Set(wanted.slice(0, LEASES_MAX));
-    const found = await Promise.all([...first].map(details));
+    const found = await Promise.all([...first].map(detailsOf));
     if (!isOpen) return;
     listed = found.filter((lease) => !lease.isOver);
     say(count, number(ids.length));
     put(moreLeases, "aria-live", filter.value ? "polite" : "off");
-    say(moreLeases, omitted("leases", ids.length, wanted.length, first.size));
+    say(moreLeases, omitted(readable ? "leases to show" : "leases", ids.length, wanted.length, first.size));
     note(listed);
     forget(new Set(ids));
     await loadQueues();
@@ -93,7 +119,7 @@ export function open(root, app) {
   /** Notes the names of locks and elections. */
   function note(found) {
     const queues = found.flatMap(({ ID, keys }) => keys.map((key) => [queueOf(key, ID), ID]));
-    for (const [name, ID] of queues) if (name !== null) names.set(name, ID);
+    for (const [name, ID] of queues) if (name !== null && !denied.has(name)) names.set(name, ID);
   }
 
   /** Queues that are not shown are not loaded, so only the end of a lease tells that one may be gone. If not, it is found again. */
@@ -104,7 +130,7 @@ export function open(root, app) {
   /** Searches the next part of the leases that are not listed. They can get a lock later, so all are searched again and again. */
   async function search(others) {
     if (!unsearched.length) unsearched = others;
-    note(await Promise.all(unsearched.slice(0, LEASES_MAX).map(details)));
+    note(await Promise.all(unsearched.slice(0, LEASES_MAX).map(detailsOf)));
     unsearched = unsearched.slice(LEASES_MAX);
     isSearched ||= !unsearched.length;
     say(partial, isSearched ? "" : `Searching for more locks and elections: ${number(unsearched.length)} leases remaining.`);
@@ -127,7 +153,7 @@ export function open(root, app) {
     say(children[1], `${left(ends)} of ${span(grantedTTL * 1000)}`);
     // The lease is already in the first column.
     const shown = keys.slice(0, 3).map((key) => (queueOf(key, ID) === null ? key : `${queueOf(key, ID)} (lock or election)`));
-    say(children[2], shown.join(", ") + (keys.length > 3 ? ` and ${number(keys.length - 3)} more` : ""));
+    say(children[2], visible(shown.join(", ")) + (keys.length > 3 ? ` and ${number(keys.length - 3)} more` : ""));
   }
 
   async function loadQueues() {
@@ -148,10 +174,15 @@ export function open(root, app) {
   async function entries(name, ends) {
     const prefix = `${name}/`;
     const order = { sort_target: "CREATE", sort_order: "ASCEND", limit: QUEUE_MAX };
-    const { kvs = [], header } = await etcd("kv/range", { key: encode(prefix), range_end: prefixEnd(prefix), serializable: true, ...order });
+    const skip = (error) => {
+      if (!isDenied(error)) throw error;
+      denied.add(name);
+      return {};
+    };
+    const { kvs = [], header } = await etcd("kv/range", { key: encode(prefix), range_end: prefixEnd(prefix), serializable: true, ...order }).catch(skip);
     return kvs
-      .filter((kv) => kv.lease && text(decodeBytes(kv.key)) === prefix + hex(kv.lease))
-      .map((kv) => ({ key: text(decodeBytes(kv.key)), value: text(decodeBytes(kv.value)), id: leaseId(kv.lease), ends: ends.get(kv.lease), revision: Number(kv.create_revision), latest: Number(header.revision) }));
+      .filter((kv) => kv.lease && fromBytes(decodeBytes(kv.key)) === prefix + hex(kv.lease))
+      .map((kv) => ({ key: fromBytes(decodeBytes(kv.key)), value: fromBytes(decodeBytes(kv.value)), id: leaseId(kv.lease), ends: ends.get(kv.lease), revision: Number(kv.create_revision), latest: Number(header.revision) }));
   }
 
   /** A client that unlocks and locks again with the same lease has the same key, but another revision. */
@@ -183,7 +214,7 @@ export function open(root, app) {
     let start = one.revision;
     let { found, compacted } = await deleted(range, start, end, leaving.signal);
     if (compacted) ({ found } = await deleted(range, (start = compacted), end, leaving.signal));
-    const isBefore = ({ key, created }) => created < one.revision && /^[0-9a-f]+$/.test(text(key).slice(prefix.length));
+    const isBefore = ({ key, created }) => created < one.revision && /^[0-9a-f]+$/.test(fromBytes(key).slice(prefix.length));
     const gone = found.findLast(isBefore)?.revision;
     [place.from, place.to] = [gone ?? one.revision, gone ?? start];
   }
@@ -194,11 +225,11 @@ export function open(root, app) {
     if (!problem.hidden) return;
     // A lock can be released while its queue is loaded, but the list below still shows it.
     const isListed = listed.some(({ ID, keys }) => keys.some((key) => queueOf(key, ID) !== null));
-    none.hidden = names.size > 0 || isListed || !isSearched;
+    none.hidden = names.size > 0 || isListed || !isSearched || readable !== null;
     locks.hidden = !queues.length;
     keep(leases, listed, (lease) => lease.ID, create, update);
-    const card = ([name]) => h("section", { class: "card" }, h("h2", {}, name), h("ol", { class: "queue" }));
-    const entry = () => h("li", {}, h("strong", {}), " ", h("span", {}), h("span", { class: "soft" }));
+    const card = ([name]) => h("section", { class: "card" }, h("h2", { class: "exact" }, visible(name)), h("ol", { class: "queue" }));
+    const entry = () => h("li", {}, h("strong", { class: "exact" }), " ", h("span", {}), h("span", { class: "soft" }));
     keep(locks, queues, ([name]) => name, card, (element, [, waiting]) =>
       keep(element.lastChild, waiting, (one) => `${one.id} ${one.revision}`, entry, (item, one) => describe(item, one, waiting.indexOf(one))),
     );
@@ -211,7 +242,7 @@ export function open(root, app) {
     const [holder, state, lease] = item.children;
     put(item, "class", at === 0 ? "holder" : "");
     // Only elections ask for a value. `quorate lock` and etcd's clients write none for a lock, but the history has the author of its key.
-    const name = one.value || one.place.writer;
+    const name = visible(one.value) || one.place.writer;
     say(holder, name || `Lease ${one.id}`);
     const place = at === 1 ? "next" : `number ${at} in the queue`;
     say(state, at === 0 ? `has held it for ${since}` : `has waited for ${since}, ${place}`);
@@ -228,6 +259,7 @@ export function open(root, app) {
         draw();
       } catch (error) {
         say(problem, reason(error));
+        if (!listed.length) say(count, "");
         problem.hidden = false;
       }
       put(content, "class", problem.hidden ? "stack" : "stack stale");

@@ -1,6 +1,8 @@
 // Keys as a tree, their values and revisions, and changes to them.
 
-import { decodeBytes, encode, encodeBytes, etcd, isTemporary, leaseId, nameOf, percentEncoded, prefixEnd, reason, Refused, request, stream, text, visible } from "./api.js";
+import { readableLevel, toJson } from "./access.js";
+import { folderOf, link, parseAddress } from "./address.js";
+import { decodeBytes, encode, encodeBytes, etcd, isDenied, isTemporary, leaseId, percentEncoded, prefixEnd, reason, Refused, request, stream } from "./api.js";
 import { clusterTime } from "./clock.js";
 import { difference } from "./diff.js";
 import { bytes, command, empty, h, keep, number, put, say, span, timeOfDay } from "./dom.js";
@@ -8,6 +10,8 @@ import { focusOn, oneTabStop } from "./focus.js";
 import { bin, folderHistory, history } from "./history.js";
 import { restore, restoreToMoment, undo } from "./restore.js";
 import { curl, curlEtcd, quorate } from "./shell.js";
+import { fromBytes, toBytes, visible } from "./text.js";
+import { editable, viewer } from "./value.js";
 
 /** Number of keys and folders that are loaded at a time. */
 const PAGE = 200;
@@ -24,12 +28,11 @@ const LEASE_MS = 3000;
 /** Number of changes that are listed. */
 const CHANGES_MAX = 20;
 
-const utf8 = new TextEncoder();
 /** The path of a key in the REST API. */
 const pathOf = (key) => `/v1/kv/${percentEncoded(key)}`;
-const keyOf = (item) => (item.key === undefined ? decodeBytes(item.key_base64) : utf8.encode(item.key));
+const keyOf = (item) => (item.key === undefined ? decodeBytes(item.key_base64) : toBytes(item.key));
 
-export function open(root, app, prefix) {
+export function open(root, app, address) {
   const list = oneTabStop(h("ul", { class: "tree", "aria-label": "Keys", "data-empty": "Loading …" }));
   const crumbs = h("nav", { class: "crumbs", "aria-label": "Folder" });
   const more = h("button", { class: "quiet", type: "button", hidden: true, onclick: () => load(true) }, "Load more");
@@ -38,12 +41,14 @@ export function open(root, app, prefix) {
   const live = h("label", { class: "switch" }, h("input", { type: "checkbox", onchange: follow }), "Live");
   const detail = h("section", { class: "card detail", "aria-label": "Details" }, empty("No key selected", "Choose one to see its value and its history."));
   const changes = h("ol", { class: "changes", "aria-label": "Live changes", tabIndex: 0, hidden: true });
+  const historyButton = h("button", { type: "button", class: "quiet", onclick: () => review(toBytes(prefixOfList())) }, "History");
+  const deletedButton = h("button", { type: "button", class: "quiet", onclick: recall }, "Deleted keys");
   root.append(
     h("header", { class: "state" }, h("h1", {}, "Keys")),
-    h("div", { class: "toolbar" }, search, live, h("button", { type: "button", class: "quiet", onclick: () => review(utf8.encode(prefixOfList())) }, "History"), h("button", { type: "button", class: "quiet", onclick: recall }, "Deleted keys"), h("button", { type: "button", onclick: create }, "New key")),
+    h("div", { class: "toolbar" }, search, live, historyButton, deletedButton, h("button", { type: "button", onclick: create }, "New key")),
     h("div", { class: "columns keys" }, h("section", { class: "card" }, crumbs, list, more, deleted, changes), detail),
   );
-  let folder = prefix;
+  let folder = "";
   let cursor = null;
   let timer = null;
   let again = null;
@@ -62,9 +67,13 @@ export function open(root, app, prefix) {
   let shown = null;
   /** Whether the list could not be loaded, but may be later. */
   let isIncomplete = false;
+  /** The readable ranges of the shown prefix, if the user may not read all of it. */
+  let readable = null;
+  /** Counts changes of the address, so that a slow response does not undo a later one. */
+  let visits = 0;
 
   /** A row of the list. A key can have the name of a folder. */
-  const row = (kind, key, create) => ({ name: nameOf(key), id: `${kind} ${encodeBytes(key)} in ${folder}`, create });
+  const row = (kind, key, create) => ({ name: fromBytes(key), id: `${kind} ${encodeBytes(key)} in ${folder}`, create });
 
   function later() {
     timer ??= setTimeout(() => ((timer = null), load()), REFRESH_MS);
@@ -82,14 +91,13 @@ export function open(root, app, prefix) {
     const count = isNext || wanted !== shown ? PAGE : Math.max(least, rows.length);
     let page;
     try {
-      page = await pages(isNext ? { cursor } : { prefix: wanted }, count);
+      page = await level(isNext ? shown : wanted, isNext, count);
     } catch (error) {
       if (own !== loading) return;
       // All parts show the same revision, which has been compacted since.
       if (isNext && error.status === 410) return load(false, rows.length + PAGE);
       isIncomplete = isTemporary(error);
-      const hint = error.status === 403 ? ". Search for a prefix that you have permission to read." : "";
-      list.replaceChildren(h("li", { class: "bad" }, reason(error) + hint));
+      list.replaceChildren(h("li", { class: "bad" }, reason(error)));
       return;
     }
     // Another folder may have been opened in the meantime.
@@ -99,18 +107,34 @@ export function open(root, app, prefix) {
     );
     const keys = page.items.map((item) => {
       const key = keyOf(item);
-      return row("key", key, (name) => h("button", { type: "button", class: "key", onclick: () => choose(key) }, visible(name.slice(folder.length)) || "(empty name)"));
+      return row("key", key, (name) => h("button", { type: "button", class: "key", "data-key": encodeBytes(key), onclick: () => choose(key) }, visible(name.slice(folder.length)) || "(empty name)"));
     });
     const found = [...folders, ...keys].sort((a, b) => (a.name < b.name ? -1 : 1));
     rows = isNext ? [...rows, ...found] : found;
+    readable = page.ranges ?? null;
+    historyButton.disabled = deletedButton.disabled = readable !== null;
     // Only once the list could be read, and not after each change: the node visits all keys with the prefix.
-    if (!selected && wanted !== shown) showFolder(utf8.encode(wanted));
+    if (!selected && (wanted !== shown || !reviewed)) showFolder(toBytes(wanted));
     if (!isNext) shown = wanted;
     if (live.firstChild.checked && followed !== prefixOfList()) follow({ target: live.firstChild });
     keep(list, rows, ({ id }) => id, ({ name, create }) => h("li", {}, create(name)), () => {});
-    put(list, "data-empty", wanted ? `No key begins with ${wanted}` : "There are no keys yet.");
+    highlight();
+    const none = wanted ? `No key begins with ${visible(wanted)}` : "There are no keys yet.";
+    put(list, "data-empty", readable ? "Nothing to list here. Search for a prefix that you may read." : none);
     cursor = page.cursor;
     more.hidden = !page.more;
+  }
+
+  /** The first or the next keys and folders with a prefix, as far as the user may read them. */
+  async function level(prefix, isNext, count) {
+    // Each further refusal would be a line in the audit log.
+    if (readable && prefix === shown) return readableLevel(prefix, isNext ? cursor : "", count);
+    try {
+      return await pages(isNext ? `cursor=${cursor}` : `prefix=${percentEncoded(toBytes(prefix))}`, count);
+    } catch (error) {
+      if (isNext || !isDenied(error)) throw error;
+      return readableLevel(prefix, "", count);
+    }
   }
 
   /** Keys and folders from a cursor or a prefix on. The API returns them in pages. */
@@ -118,27 +142,43 @@ export function open(root, app, prefix) {
     const found = { items: [], prefixes: [] };
     do {
       const limit = Math.min(count - found.items.length - found.prefixes.length, PAGE_MAX);
-      const query = new URLSearchParams({ limit, keys_only: true, delimiter: "/", ...from });
+      const query = `limit=${limit}&keys_only=true&delimiter=/&${from}`;
       const page = await (await request("GET", `/v1/kv/?${query}`)).json();
       found.items.push(...page.items);
       found.prefixes.push(...page.prefixes);
-      [found.cursor, found.more, from] = [page.cursor, page.more, { cursor: page.cursor }];
+      [found.cursor, found.more, from] = [page.cursor, page.more, `cursor=${page.cursor}`];
     } while (found.more && found.items.length + found.prefixes.length < count);
     return found;
   }
 
   function path() {
     const parts = folder.split(/(?<=\/)/).filter(Boolean);
-    const links = parts.map((part, at) => h("a", { href: link(parts.slice(0, at + 1).join("")) }, part));
+    const links = parts.map((part, at) => h("a", { href: link(parts.slice(0, at + 1).join("")) }, visible(part)));
     crumbs.replaceChildren(h("a", { href: "#/keys" }, "all keys"), ...links.flatMap((part) => [" › ", part]));
   }
 
+  const isListed = (name) => folderOf(name) === folder && rows.some((one) => one.name === name);
+
+  function highlight() {
+    const current = selected && encodeBytes(selected);
+    for (const button of root.querySelectorAll("[data-key]")) put(button, "aria-current", button.dataset.key === current ? "true" : null);
+  }
+
+  /** Adds an entry to the browser's history, without loading the list again. */
+  function visit(hash) {
+    visits++;
+    if (hash !== location.hash) window.history.pushState(null, "", hash);
+  }
+
   async function show(key) {
-    selected = key;
+    [selected, reviewed] = [key, null];
+    highlight();
     await details(detail, key, app, load);
   }
 
   async function choose(key) {
+    const name = fromBytes(key);
+    visit(!search.value && name !== folder && isListed(name) ? link(name) : link(prefixOfList(), name));
     await show(key);
     reveal();
   }
@@ -152,11 +192,17 @@ export function open(root, app, prefix) {
 
   function showFolder(prefix) {
     [selected, reviewed] = [null, prefix];
+    highlight();
+    if (readable) {
+      opened?.abort();
+      return detail.replaceChildren(empty("Only keys that you may read are listed", "Choose a key or a folder to see its history."));
+    }
     const actions = { choose, undo: (revision, written) => reloadAfter(undo(app, revision, written)), restore: () => reloadAfter(restoreToMoment(app, prefix)) };
     detail.replaceChildren(...folderHistory(prefix, actions, openNext()));
   }
 
   function review(prefix) {
+    if (selected) visit(link(folder));
     showFolder(prefix);
     reveal();
   }
@@ -165,7 +211,7 @@ export function open(root, app, prefix) {
     forget();
     recalling = new AbortController();
     recalled = prefixOfList();
-    const parent = recalled.slice(0, recalled.lastIndexOf("/") + 1);
+    const parent = folderOf(recalled);
     deleted.replaceChildren(bin(rangeOf(recalled), parent, { choose, review, restore: (what) => reloadAfter(restore(app, what)) }, recalling.signal));
   }
 
@@ -185,13 +231,16 @@ export function open(root, app, prefix) {
     watching?.abort();
     changes.hidden = !event.target.checked;
     if (!event.target.checked) return;
+    // Only the list tells which keys the user may watch. `load` calls this again.
+    followed = shown === prefixOfList() ? shown : null;
+    if (followed === null) return changes.replaceChildren();
     watching = new AbortController();
-    followed = prefixOfList();
-    changes.replaceChildren(h("li", { class: "soft" }, `Waiting for changes to ${followed ? `keys that begin with ${followed}` : "any key"} …`));
+    const requests = (readable?.map(toJson) ?? [rangeOf(followed)]).map((range) => ({ create_request: range }));
+    changes.replaceChildren(h("li", { class: "soft" }, `Waiting for changes to ${followed ? `keys that begin with ${visible(followed)}` : "any key"} …`));
     const { signal } = watching;
-    while (!signal.aborted) {
+    while (requests.length && !signal.aborted) {
       try {
-        for await (const answer of stream("watch", { create_request: rangeOf(followed) }, signal)) {
+        for await (const answer of stream("watch", requests, signal)) {
           if (answer.canceled) throw new Refused(403, { message: answer.cancel_reason });
           for (const event of answer.events ?? []) note(event);
           if (answer.events) later();
@@ -209,23 +258,28 @@ export function open(root, app, prefix) {
   function note({ type, kv }) {
     const key = decodeBytes(kv.key);
     const what = type === "DELETE" ? "deleted " : "written ";
-    changes.prepend(h("li", {}, h("strong", {}, what), visible(nameOf(key)), h("span", { class: "soft" }, ` revision ${number(Number(kv.mod_revision))}, seen at ${timeOfDay(clusterTime())}`)));
+    changes.prepend(h("li", {}, h("strong", {}, what), visible(fromBytes(key)), h("span", { class: "soft" }, ` revision ${number(Number(kv.mod_revision))}, seen at ${timeOfDay(clusterTime())}`)));
     if (changes.children.length > CHANGES_MAX) changes.lastChild.remove();
-    if (selected && nameOf(selected) === nameOf(key)) again ??= setTimeout(() => ((again = null), selected && show(selected)), REFRESH_MS);
+    if (selected && fromBytes(selected) === fromBytes(key)) again ??= setTimeout(() => ((again = null), selected && show(selected)), REFRESH_MS);
   }
 
   async function create() {
     if (!(await app.unlock())) return;
     // After a failure, the text is still there.
-    let typed = { key: folder, value: "" };
+    const parent = folder;
+    const start = visible(parent);
+    let typed = { key: start, value: "" };
     for (let isWritten = false; !isWritten; ) {
       const fields = [["key", "Key", { required: true, value: typed.key }], ["value", "Value", { rows: 6, value: typed.value }]];
       typed = await app.ask("New key", "An existing key will not be overwritten.", fields, "Write");
       if (!typed) return;
-      const key = utf8.encode(typed.key);
-      const write = () => request("PUT", pathOf(key), { body: typed.value.replaceAll("\r\n", "\n"), headers: { "if-none-match": "*" } });
+      // The field has the folder's name with escapes, because it cannot hold every byte.
+      const key = toBytes(typed.key.startsWith(start) ? parent + typed.key.slice(start.length) : typed.key);
+      const write = () => replace(key, { revision: 0 }, typed.value.replaceAll("\r\n", "\n"));
       isWritten = await app.attempt(() => write().catch((error) => Promise.reject(error.status === 412 ? new Refused(412, { message: "This key already exists." }) : error)));
+      if (!list.isConnected) continue;
       load();
+      visit(link(prefixOfList(), fromBytes(key)));
       show(key);
     }
   }
@@ -238,28 +292,46 @@ export function open(root, app, prefix) {
     if (selected) show(selected);
   }
 
-  function go(next) {
-    const left = folder;
-    folder = next.slice(0, next.lastIndexOf("/") + 1);
-    if (folder !== left) selected = null;
-    // The address may name a key, or the beginning of one.
-    search.value = next === folder ? "" : next;
+  async function go(next) {
+    const own = ++visits;
+    const { path: wanted, key } = parseAddress(next);
+    folder = folderOf(wanted);
+    const name = key || (wanted === folder ? null : wanted);
+    selected = name && toBytes(name);
+    search.value = key && wanted !== folder ? wanted : "";
     if (folder !== shown) {
       list.replaceChildren();
       put(list, "data-empty", "Loading …");
       more.hidden = true;
     }
     path();
-    load().then(() => next !== folder && rows.some(({ name }) => name === next) && choose(utf8.encode(next)));
-    if (live.firstChild.checked) follow({ target: live.firstChild });
+    await load();
+    if (own !== visits || !name) return;
+
+    // The address may name a key beyond the first page, or only the beginning of keys.
+    if (!key && !isListed(name) && visible(name) === name) {
+      search.value = name;
+      await load();
+      if (own !== visits) return;
+      if (rows.length && !isListed(name)) return showFolder(toBytes(name));
+    }
+
+    await show(toBytes(name));
+    if (own !== visits) return;
+    list.querySelector("[aria-current]")?.scrollIntoView({ block: "nearest" });
+    reveal();
   }
 
-  go(prefix);
-  return { go, update, leave: () => [watching, recalling, opened].forEach((one) => one?.abort()) };
-}
+  function leave() {
+    visits++;
+    loading++;
+    clearTimeout(timer);
+    for (const one of [watching, recalling, opened]) one?.abort();
+  }
 
-/** The address of a folder, which ends with a slash, or of a key. */
-export const link = (path) => `#/keys/${path.split("/").map(encodeURIComponent).join("/")}`;
+  go(address);
+  return { go, update, leave };
+}
 
 /** All keys that begin with a text. */
 const rangeOf = (prefix) => (prefix ? { key: encode(prefix), range_end: prefixEnd(prefix) } : { key: "AA==", range_end: "AA==" });
@@ -267,18 +339,19 @@ const rangeOf = (prefix) => (prefix ? { key: encode(prefix), range_end: prefixEn
 // --- One key ---------------------------------------------------------------------------------------------------------
 
 async function read(key) {
-  const response = await request("GET", pathOf(key));
-  const header = (name) => Number(response.headers.get(`quorate-${name}`) ?? 0);
-  const value = new Uint8Array(await response.arrayBuffer());
+  // Not by its path: browsers remove the keys `.` and `..` from one.
+  const { kvs: [kv] = [] } = await etcd("kv/range", { key: encodeBytes(key) });
+  if (!kv) throw new Refused(404);
+  const value = decodeBytes(kv.value);
   // The node knows the objects of Kubernetes. The bytes are shown anyway, also if it runs an older release.
   const decoded = () => request("GET", `${pathOf(key)}?decode`).then((answer) => answer.text(), () => null);
   return {
     value,
-    fields: /^k8s[\0:]/.test(text(value.slice(0, 4))) ? await decoded() : null,
-    revision: header("mod-revision"),
-    created: header("create-revision"),
-    version: header("version"),
-    lease: response.headers.get("quorate-lease"),
+    fields: /^k8s[\0:]/.test(fromBytes(value.slice(0, 4))) ? await decoded() : null,
+    revision: Number(kv.mod_revision),
+    created: Number(kv.create_revision),
+    version: Number(kv.version),
+    lease: kv.lease,
   };
 }
 
@@ -295,7 +368,7 @@ function openNext() {
 }
 
 async function details(root, key, app, changed) {
-  const name = visible(nameOf(key));
+  const name = visible(fromBytes(key));
   const signal = openNext();
   const again = (pause_ms) => setTimeout(() => !signal.aborted && root.isConnected && details(root, key, app, changed), pause_ms);
   async function goBack(last) {
@@ -311,7 +384,7 @@ async function details(root, key, app, changed) {
   } catch (error) {
     if (signal.aborted) return;
     const isGone = error.status === 404;
-    root.replaceChildren(h("h2", {}, name), empty(isGone ? "Deleted" : "Cannot read this key", isGone ? "This key no longer exists." : reason(error)));
+    root.replaceChildren(h("h2", {}, name), empty(isGone ? "Not found" : "Cannot read this key", isGone ? "This key no longer exists, or never did." : reason(error)));
     if (isGone) root.append(history(key, goBack, signal));
     if (isTemporary(error)) again(AGAIN_MS);
     return;
@@ -330,27 +403,27 @@ async function details(root, key, app, changed) {
 
   async function write() {
     if (!(await app.unlock())) return;
-    const old = text(current.value);
-    // A text field would change these.
-    if (old.includes("\r") || encode(old) !== encodeBytes(current.value)) {
+    const old = fromBytes(current.value);
+    const form = editable(old);
+    if (!form) {
       // Like this page, the command keeps the lease.
       const line = quorate("put", [key], current.lease && "--ignore-lease") ?? curl(pathOf(key), "-X PUT --data-binary @-");
-      return app.ask("This value cannot be edited here", ["The value is not plain text. To replace it with the contents of a file, run:", command(`${line} < FILE`)], [], "Close");
+      return app.ask("This value cannot be edited here", ["A text field would change its line breaks, or its bytes that are not UTF-8. To replace it with the contents of a file, run:", command(`${line} < FILE`)], [], "Close");
     }
     let seen = current;
     const explained = () => (seen.revision ? `The write succeeds only if the key is still at revision ${number(seen.revision)}.` : "The key has been deleted. Writing will create it again, unless another client does so first.");
     let meanwhile = [];
     // After a failure, the text is still there.
-    for (let typed = old; ; ) {
-      const answer = await app.ask(name, [explained(), ...meanwhile], [["value", "Value", { rows: 12, value: typed }]], "Write");
+    for (let typed = form.text; ; ) {
+      const answer = await app.ask(name, [explained(), ...form.notes, ...meanwhile], [["value", "Value", { rows: 12, value: typed }]], "Write");
       if (!answer) break;
-      const wanted = answer.value.replaceAll("\r\n", "\n");
+      const wanted = form.stored(answer.value);
       if (await app.attempt(() => replace(key, seen, wanted))) break;
       typed = answer.value;
       seen = await latest(key).catch(() => seen);
       // The outcome was unknown, and this is what was written.
-      if (seen.revision > current.revision && text(seen.value) === wanted) break;
-      if (seen.revision !== current.revision) meanwhile = ["Another client has changed the value:", difference(old, text(seen.value))];
+      if (seen.revision > current.revision && fromBytes(seen.value) === wanted) break;
+      if (seen.revision !== current.revision) meanwhile = ["Another client has changed the value:", difference(old, seen.revision ? fromBytes(seen.value) : null)];
     }
     await details(root, key, app, changed);
   }
@@ -360,8 +433,7 @@ async function details(root, key, app, changed) {
     const line = quorate("del", [key]) ?? curlEtcd("kv/deleterange", { key: encodeBytes(key) });
     const explained = ["The key is deleted only if it has not changed since you opened it.", command(line)];
     if (!(await app.ask(`Delete ${name}?`, explained, [], "Delete"))) return;
-    const remove = () => request("DELETE", pathOf(key), { headers: { "if-match": `"${current.revision}"` } });
-    if (await app.attempt(() => remove().catch((error) => Promise.reject(error.status === 412 ? conflict() : error)))) changed();
+    if (await app.attempt(() => ifUnchanged(key, current.revision, { request_delete_range: { key: encodeBytes(key) } }))) changed();
     await details(root, key, app, changed);
   }
 }
@@ -369,11 +441,13 @@ async function details(root, key, app, changed) {
 const conflict = () => new Refused(412, { message: "Another client has modified this key. Your change was not applied." });
 
 /** Writes a key that is still at the known revision, or still does not exist. It keeps its lease. */
-async function replace(key, { revision }, value) {
-  const encoded = encodeBytes(key);
+const replace = (key, { revision }, value) =>
+  ifUnchanged(key, revision, { request_put: { key: encodeBytes(key), value: encode(value), ignore_lease: revision > 0 } });
+
+async function ifUnchanged(key, revision, operation) {
   const { succeeded } = await etcd("kv/txn", {
-    compare: [{ key: encoded, target: "MOD", result: "EQUAL", mod_revision: String(revision) }],
-    success: [{ request_put: { key: encoded, value: encode(value), ignore_lease: revision > 0 } }],
+    compare: [{ key: encodeBytes(key), target: "MOD", result: "EQUAL", mod_revision: String(revision) }],
+    success: [operation],
   });
   if (!succeeded) throw conflict();
 }
@@ -402,36 +476,4 @@ async function countDown(element, id, isOver, ended) {
     await new Promise((done) => setTimeout(done, LEASE_MS));
   }
   clearInterval(timer);
-}
-
-/** The value as text, JSON or hexadecimal numbers; and the `fields` of an object of Kubernetes. */
-function viewer(value, fields) {
-  const views = fields ? { Kubernetes: () => fields } : { Text: () => text(value) };
-  try {
-    const parsed = JSON.parse(text(value));
-    if (typeof parsed === "object") views.JSON = () => JSON.stringify(parsed, null, 2);
-  } catch {
-    // It is not JSON.
-  }
-  views.Hex = () => hex(value);
-  const shown = h("pre", { tabIndex: 0 });
-  const choose = (name) => {
-    shown.textContent = views[name]() || "(empty)";
-    put(shown, "class", name.toLowerCase());
-    for (const tab of tabs) put(tab, "aria-pressed", tab.textContent === name);
-  };
-  const tabs = Object.keys(views).map((name) => h("button", { type: "button", class: "quiet", onclick: () => choose(name) }, name));
-  choose(fields ? "Kubernetes" : views.JSON ? "JSON" : text(value).includes("\ufffd") ? "Hex" : "Text");
-  return h("div", { class: "viewer" }, h("div", { class: "tabs" }, tabs), shown);
-}
-
-function hex(value) {
-  const rows = [];
-  for (let at = 0; at < Math.min(value.length, 4096); at += 16) {
-    const row = [...value.slice(at, at + 16)];
-    const digits = row.map((one) => one.toString(16).padStart(2, "0")).join(" ");
-    const letters = row.map((one) => (one >= 32 && one < 127 ? String.fromCharCode(one) : "·")).join("");
-    rows.push(`${at.toString(16).padStart(4, "0")}  ${digits.padEnd(48)} ${letters}`);
-  }
-  return rows.join("\n") + (value.length > 4096 ? "\n…" : "");
 }

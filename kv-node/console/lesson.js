@@ -161,7 +161,7 @@ const STEPS = [
   },
   {
     title: "Kill the leader, and watch",
-    todo: "This button kills the leader's process to simulate a crash. Each node's card, below the charts, has the same button.",
+    todo: "This button kills the leader's process to simulate a crash. Each node's card has the same button.",
     offers: (app) => stopLeader("kill", app),
     isDone: hasNewLeader,
     explanation: (app) =>
@@ -217,15 +217,16 @@ function panel(lesson, app) {
   const again = h("button", { type: "button", class: "quiet", onclick: () => go(0) }, "Start over");
   const dots = h("ol", { class: "dots", "aria-hidden": "true" }, STEPS.map(() => h("li", {})));
   const add = h("button", { type: "button", class: "quiet", onclick: once(addNode) }, "Add a node");
-  const comparison = () => h("button", { type: "button", class: "quiet", onclick: compareReads }, "Compare reads");
-  const about = h("p", { class: "soft" }, "To compare reads, the demo writes the time, and then reads it on every node: one that is cut off may return a stale value.");
+  const about = "Write the time, and then read it on every node: one that is cut off may return a stale value";
+  const comparison = () => h("button", { type: "button", class: "quiet", title: about, onclick: compareReads }, "Compare reads");
   const pause = h("p", { class: "soft" });
   const joining = h("p", { class: "soft", role: "status" });
   const trouble = h("p", { class: "bad", role: "alert" });
   const reads = h("div", { class: "scroll", role: "status" });
   // Visitors who press a button further down see there that the tour goes on. The page itself does not move.
   const back = h("button", { type: "button", class: "back", hidden: true, onclick: () => root.focus() }, "Back to the tour ↑");
-  const root = h("section", { class: "card lesson", tabIndex: -1 }, h("div", {}, dots, title, text, naming, form, offered, h("div", { class: "buttons" }, next, again), h("p", {}, lookUp)), h("div", {}, verdict, violation, pause, h("div", { class: "buttons" }, add, comparison()), joining, about, trouble, reads), back);
+  const controls = h("div", { class: "buttons" }, form, next, again, h("p", {}, lookUp));
+  const root = h("section", { class: "card lesson", tabIndex: -1 }, h("div", { class: "tour" }, dots, title, text, naming, offered, controls), h("div", {}, verdict, violation, pause, h("div", { class: "buttons" }, add, comparison()), joining, trouble, reads), back);
   // It outlives this page, so that the tour goes on after a look at another one, or after a reload.
   let tour = JSON.parse(sessionStorage.getItem("tour")) ?? { step: 0, begin: {}, done: false };
   let shown = null;
@@ -387,7 +388,8 @@ function judged(demo, stalled) {
   const count = `${number(demo.operations)} operations, ${faults}`;
   if (demo.violation) return `${count}: a guarantee was violated. ${demo.violation}`;
   if (stalled) return `${count}. At the moment, the checker cannot write${stalled}`;
-  const doubt = demo.undecided ? `. The checker could not verify ${number(demo.undecided)} operations.` : "";
+  const remarks = [demo.undecided && `The checker could not verify ${number(demo.undecided)} operations.`, demo.disturbed].filter(Boolean);
+  const doubt = remarks.length ? `. ${remarks.join(" ")}` : "";
   if (demo.checked) return `${count}: no lost writes or incorrect reads so far${doubt}`;
   return doubt ? `${count}${doubt}` : `${count}: the first check follows in a few seconds`;
 }

@@ -1,10 +1,11 @@
 // Undoes a revision, or makes a key or a folder what it was at an earlier one, after a preview.
 
-import { bytesOf, isTemporary, isUnknown, nameOf, percentEncoded, reason, request, visible } from "./api.js";
+import { bytesOf, isTemporary, isUnknown, percentEncoded, reason, request } from "./api.js";
 import { clusterTime } from "./clock.js";
 import { computed, difference } from "./diff.js";
 import { command, h, keyCount, number, sentence } from "./dom.js";
 import { curl, quorate } from "./shell.js";
+import { fromBytes, visible } from "./text.js";
 
 const ACTIONS = { create: "restore", update: "change", delete: "delete", leave_out: "skip", keep: "keep" };
 const TONES = { create: "good", update: "warn", delete: "bad", leave_out: "soft", keep: "soft" };
@@ -47,7 +48,7 @@ export function unreadMoment({ message }) {
 export const scope = (key, isPrefix) => `${isPrefix ? "prefix" : "key"}=${percentEncoded(key)}`;
 
 /** What a key or a prefix is called in a title. */
-export const titleOf = (key) => visible(nameOf(key)) || "all keys";
+export const titleOf = (key) => visible(fromBytes(key)) || "all keys";
 
 /**
  * Makes `key`, or with `isPrefix` all keys that begin with it, what they were just before the revision `last`. The keys of a folder may
@@ -203,14 +204,15 @@ function preview({ created, updated, deleted, left_out, kept = 0, overwritten = 
 export function compared({ before, after, cut, diff, object }) {
   if (diff) return [object && h("p", { class: "soft" }, object), computed(diff)].filter(Boolean);
   if (typeof before === "string" && before === after && !cut) return [h("p", { class: "soft" }, "The value is the same.")];
-  const values = [before, after].map((data) => (data === undefined ? null : nameOf(bytesOf(data)) || "(empty)"));
+  const values = [before, after].map((data) => (data === undefined ? null : fromBytes(bytesOf(data))));
+  if (cut && values[0] === values[1]) return [h("p", { class: "soft" }, "The values begin alike, and are too long to compare here.")];
   return [values.some((value) => value !== null) && difference(...values), cut && h("p", { class: "soft" }, "Only the beginning is shown.")].filter(Boolean);
 }
 
 /** One change. Its values are compared once it is opened. */
 function item(change, open) {
   const { action, key, later } = change;
-  const title = h("summary", {}, h("span", { class: TONES[action] }, ACTIONS[action]), " ", visible(nameOf(bytesOf(key))), later && h("span", { class: "soft" }, ` changed at revision ${number(later)}`));
+  const title = h("summary", {}, h("span", { class: TONES[action] }, ACTIONS[action]), " ", visible(fromBytes(bytesOf(key))), later && h("span", { class: "soft" }, ` changed at revision ${number(later)}`));
   const details = h("details", { open, ontoggle: fill }, title);
   function fill() {
     if (details.children.length > 1) return;

@@ -1,9 +1,11 @@
 // The services that are announced in the store. A node never contacts an announced address, so their health comes from the balancer that serves this page.
 
+import { readableRanges, toJson } from "./access.js";
+import { folderOf, link } from "./address.js";
 import { overview, PREFIX } from "./announcements.js";
-import { decodeBytes, encode, encodeBytes, etcd, leaseId, prefixEnd, reason, request, visible } from "./api.js";
+import { decodeBytes, encode, encodeBytes, etcd, isDenied, leaseId, prefixEnd, reason, request } from "./api.js";
 import { command, empty, h, keep, number, put, say, span } from "./dom.js";
-import { link } from "./keys.js";
+import { visible } from "./text.js";
 
 /** Interval at which the page asks for changes. */
 const REFRESH_MS = 2000;
@@ -25,7 +27,7 @@ const COLUMNS = ["Instance", "Address", "Protocol", "Health path", "Lease", "Hea
 const ANNOUNCE = "quorate announce NAME --address URL --path /x -- COMMAND";
 const CHECKED = "Health, as seen by this balancer. It checks only the instances that it routes to. For details, run ";
 const UNCHECKED = "Only a balancer checks the health of instances. Open this page through one, or run ";
-const DENIED = `Permission denied. Ask for read access to the prefix ${PREFIX}, or search for a service that you can read, such as web/.`;
+const RESTRICTED = `You may not read all of ${PREFIX}, so there may be other services.`;
 
 const shown = (text) => visible(text.length > CHARS_MAX ? `${text.slice(0, CHARS_MAX)}…` : text);
 const counted = (count, what) => `${number(count)} ${what}${count === 1 ? "" : "s"}`;
@@ -34,26 +36,44 @@ const counted = (count, what) => `${number(count)} ${what}${count === 1 ? "" : "
 
 const rangeOf = (prefix) => ({ key: encode(prefix), range_end: prefixEnd(prefix) });
 
-/** The first keys with a prefix, all at one revision, and the `count` of all of them. */
+/** The first keys in some ranges, all at one revision, and the `count` of all of them. */
+async function readRanges(ranges) {
+  const list = { ranges, kvs: [], count: 0, revision: 0 };
+  let length = 0;
+  const isFull = () => list.kvs.length >= KEYS_MAX || length >= VALUES_MAX;
+
+  for (const range of ranges) {
+    const from = (key) => etcd("kv/range", { ...range, key, limit: PAGE, revision: list.revision, count_only: isFull() });
+    let page = await from(range.key);
+    list.count += Number(page.count ?? 0);
+    list.revision ||= Number(page.header.revision);
+
+    while (page.kvs) {
+      list.kvs.push(...page.kvs);
+      length += page.kvs.reduce((sum, { value = "" }) => sum + value.length, 0);
+      if (!page.more || isFull()) break;
+      page = await from(encodeBytes([...decodeBytes(page.kvs.at(-1).key), 0]));
+    }
+  }
+  return list;
+}
+
+/** The keys with a prefix, as far as the user may read them. */
 async function read(prefix) {
-  const range = { ...rangeOf(prefix), limit: PAGE };
-  let page = await etcd("kv/range", range);
-  const list = { prefix, kvs: [], count: Number(page.count ?? 0), revision: Number(page.header.revision) };
-  for (let length = 0; ; ) {
-    const { kvs = [], more } = page;
-    list.kvs.push(...kvs);
-    length += kvs.reduce((sum, { value = "" }) => sum + value.length, 0);
-    if (!more || list.kvs.length >= KEYS_MAX || length >= VALUES_MAX) return list;
-    const next = encodeBytes([...decodeBytes(kvs.at(-1).key), 0]);
-    page = await etcd("kv/range", { ...range, key: next, revision: list.revision });
+  try {
+    return { prefix, ...(await readRanges([rangeOf(prefix)])) };
+  } catch (error) {
+    if (!isDenied(error)) throw error;
+    return { prefix, isRestricted: true, ...(await readRanges((await readableRanges(prefix)).map(toJson))) };
   }
 }
 
 /** Whether nothing was written or deleted since a list was read. Unlike a watch, this takes none of the browser's few connections. */
-async function isCurrent({ prefix, count, revision }) {
-  const since = await etcd("kv/range", { ...rangeOf(prefix), min_mod_revision: revision + 1, limit: 1, keys_only: true });
+async function isCurrent({ ranges, count, revision }) {
+  const answers = await Promise.all(ranges.map((range) => etcd("kv/range", { ...range, min_mod_revision: revision + 1, limit: 1, keys_only: true })));
+  const total = answers.reduce((sum, since) => sum + Number(since.count ?? 0), 0);
   // After a restore, the revision may be an earlier one.
-  return !since.kvs && Number(since.count ?? 0) === count && Number(since.header.revision) >= revision;
+  return total === count && answers.every((since) => !since.kvs && Number(since.header.revision) >= revision);
 }
 
 /** The time left of the leases in the window, by ID. It is not counted down: short leases, which are renewed all the time, would seem to end. */
@@ -90,7 +110,7 @@ function verdict(states, tag) {
 
 // --- Rows ------------------------------------------------------------------------------------------------------------
 
-const keyLink = ({ key, target }, text) => h("a", { href: link(target), title: shown(key) }, shown(text));
+const keyLink = ({ key }, text) => h("a", { href: link(folderOf(key), key), title: shown(key) }, shown(text));
 
 function instanceRow(instance) {
   const { name, address, protocol, health, lease, warnings, tag } = instance;
@@ -105,7 +125,7 @@ function instanceRow(instance) {
       : h("span", { class: "warn", title: "Nothing removes this key when the instance stops." }, "none, never expires"),
     h("strong", { "data-tag": tag }),
   ];
-  const notes = warnings.map((text) => h("p", { class: "warn" }, text));
+  const notes = warnings.map((text) => h("p", { class: "warn" }, visible(text)));
   return h("li", { class: "instance" }, cells.map((cell, at) => h("span", { "data-title": COLUMNS[at] }, cell)), notes);
 }
 
@@ -147,6 +167,7 @@ function layout(root, search) {
     problem: h("p", { class: "bad", role: "status", hidden: true }),
     source: h("span", {}),
     partial: h("p", { class: "warn", hidden: true }),
+    restricted: h("p", { class: "soft" }),
     rows: h("tbody", {}),
     aboutRejected: h("span", { class: "soft" }),
     rejectedRows: h("ul", { class: "plain" }),
@@ -161,21 +182,23 @@ function layout(root, search) {
     h("p", { class: "soft" }, parts.source, command("quorate services")),
     h("div", { class: "toolbar" }, search),
     parts.problem,
+    parts.restricted,
     parts.partial,
     parts.content,
   );
   return parts;
 }
 
-function draw(parts, { prefix, kvs, count }) {
+function draw(parts, { prefix, kvs, count, isRestricted }) {
   const { services, rejected } = overview(kvs);
   const instances = services.reduce((sum, service) => sum + service.instances.length, 0);
   const others = rejected.length ? `, ${counted(rejected.length, "rejected announcement")}` : "";
-  const isUnmatched = !count && prefix !== PREFIX;
+  const isUnmatched = !count && prefix !== PREFIX && !isRestricted;
+  say(parts.restricted, isRestricted ? RESTRICTED : "");
   say(parts.summary, isUnmatched ? `No key begins with ${shown(prefix)}` : `${counted(services.length, "service")} with ${counted(instances, "instance")}${others}`);
   say(parts.partial, `This page shows the first ${number(kvs.length)} of ${number(count)} keys. Search for a service to see the others.`);
   parts.partial.hidden = kvs.length === count;
-  parts.begin.hidden = services.length > 0 || prefix !== PREFIX || kvs.length < count;
+  parts.begin.hidden = isRestricted || services.length > 0 || prefix !== PREFIX || kvs.length < count;
   parts.table.hidden = !services.length;
   keep(parts.rows, services, ({ name }) => name, serviceRow, updateService);
   parts.rejected.hidden = !rejected.length;
@@ -220,11 +243,11 @@ export function open(root) {
     try {
       await load(prefix);
     } catch (error) {
-      problem = error.status === 403 ? DENIED : reason(error);
+      problem = reason(error);
       // Without a leader, nobody knows how long they last.
       leases = new Map();
       states &&= undefined;
-      if (error.status === 403 || list?.prefix !== prefix) list = null;
+      if (isDenied(error) || list?.prefix !== prefix) list = null;
     }
     say(parts.problem, problem ?? "");
     parts.problem.hidden = !problem;

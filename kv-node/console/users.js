@@ -1,10 +1,12 @@
 // Users, roles and their permissions.
 
-import { decodeBytes, encode, etcd, isAboutLogin, isTemporary, nameOf, prefixEnd, reason, Refused, visible } from "./api.js";
+import { ownRoles } from "./access.js";
+import { decodeBytes, encode, etcd, isAboutLogin, isDenied, isTemporary, prefixEnd, reason, Refused, userName } from "./api.js";
 import { h, keep, number, say } from "./dom.js";
 import { oneTabStop } from "./focus.js";
 import { curlEtcd, quorate } from "./shell.js";
 import { change, matches, menu, omitted, row, searchField, table } from "./table.js";
+import { fromBytes, visible } from "./text.js";
 
 /** Number of users, and of roles, that are shown. Each takes a request. */
 const ROWS_MAX = 100;
@@ -41,11 +43,9 @@ export function open(root, app) {
   toggle.hidden = true;
   const page = { run, roles: [] };
   const [users, roles] = [USERS, ROLES].map((kind) => listing(kind, search, page));
-  root.append(
-    h("header", { class: "state" }, h("h1", {}, "Users"), state),
-    h("div", { class: "toolbar" }, search, button("Add a user", "", () => ADD_USER), button("Add a role", "", () => ADD_ROLE), toggle),
-    h("div", { class: "accounts" }, users.element, roles.element),
-  );
+  const toolbar = h("div", { class: "toolbar" }, search, button("Add a user", "", () => ADD_USER), button("Add a role", "", () => ADD_ROLE), toggle);
+  const accounts = h("div", { class: "accounts" }, users.element, roles.element);
+  root.append(h("header", { class: "state" }, h("h1", {}, "Users"), state), toolbar, accounts);
   let isEnabled = false;
   let isIncomplete = false;
   let timer = null;
@@ -60,9 +60,20 @@ export function open(root, app) {
     say(state, isEnabled ? "Authentication is enabled: all clients must log in." : "Authentication is disabled: all clients have full access.");
     say(toggle, isEnabled ? "Disable authentication" : "Enable authentication");
     toggle.hidden = false;
-    const [{ users: names = [] }, { roles: kinds = [] }] = await Promise.all([etcd("auth/user/list"), etcd("auth/role/list")]);
+    const [{ users: names = [] }, { roles: kinds = [] }] = await Promise.all([etcd("auth/user/list"), etcd("auth/role/list")]).catch(ownAccount);
     page.roles = kinds;
     await Promise.all([users.replace(names), roles.replace(kinds)]);
+  }
+
+  /** Stands in for the lists of users and roles, which only administrators may read. */
+  async function ownAccount(error) {
+    if (!isDenied(error)) throw error;
+    const names = userName() ? [userName()] : [];
+    say(state, `Managing users requires the root role.${names.length ? " These are your own roles and permissions." : ""}`);
+    toolbar.hidden = true;
+    accounts.hidden = !names.length;
+    accounts.classList.add("own");
+    return [{ users: names }, { roles: await ownRoles() }];
   }
 
   function later() {
@@ -232,7 +243,7 @@ const VERBS = { READWRITE: "read and write", READ: "read", WRITE: "write" };
 
 /** The keys of a permission: words and names in turn, as in `["keys from ", "a", " to ", "b"]`. `before` and `after` stand around a prefix. */
 function scope({ key, range_end }, [before, after]) {
-  const [name, end] = [key, range_end].map((bound) => visible(nameOf(decodeBytes(bound))));
+  const [name, end] = [key, range_end].map((bound) => visible(fromBytes(decodeBytes(bound))));
   if (!range_end) return ["", name];
   if (range_end === ZERO) return !key || key === ZERO ? ["all keys"] : ["all keys from ", name, " on"];
   return range_end === prefixEnd(decodeBytes(key)) ? [before, name, after] : ["keys from ", name, " to ", end];

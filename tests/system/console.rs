@@ -2,8 +2,11 @@
 //! `scripts/screenshots` does that for the documentation.
 
 mod live;
+mod restricted;
+mod selection;
 mod tour;
 mod undo;
+mod values;
 
 use std::path::PathBuf;
 
@@ -22,7 +25,7 @@ use super::demo::{Demo, PORTS};
 use crate::harness::{DEADLINE, Launcher, eventually, free_ports, put, put_request};
 
 /// Size of the pictures.
-const PICTURE: (u32, u32) = (1280, 1000);
+const PICTURE: (u32, u32) = (1280, 1060);
 /// Keys in the test of a large folder, unless `QUORATE_CONSOLE_KEYS` says otherwise. With 1,000,000, the test takes minutes.
 const KEYS: usize = 5_000;
 /// Operations per transaction.
@@ -245,13 +248,14 @@ async fn an_election_and_a_partition_can_be_watched() {
     browser
         .sees(&format!("{second} got the votes of a majority"))
         .await;
-    // The page has not moved, so the text of the tour is above the window.
+    browser.run("scrollTo(0, document.body.scrollHeight)").await;
     browser.press("Back to the tour ↑").await;
     browser.sees(&format!("{first} has not responded for")).await;
     browser.sees("Press Start on its card").await;
     browser
         .sees("1 fault injected: no lost writes or incorrect reads so far")
         .await;
+    browser.run("scrollTo(0, 0)").await;
     save_screenshot(browser, "console").await;
     browser.press("Next").await;
     browser.press(&format!("Start: {first}")).await;

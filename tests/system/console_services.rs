@@ -252,7 +252,8 @@ async fn a_service_is_found_beyond_the_limit_and_with_few_permissions() {
         browser.act(&path, "value", json!({ "text": text })).await;
     }
     browser.type_keys(quorate_browser::ENTER).await;
-    browser.sees("Permission denied").await;
+    browser.sees("You may not read all of services/").await;
+    page.shows(SERVICES, web.clone()).await;
     let is_empty = "return document.querySelector('.empty').checkVisibility()";
     assert_eq!(
         browser.run(is_empty).await,

@@ -5,6 +5,8 @@
 //! The console has no framework and no build step: browsers load its modules as they are, so it adds nothing to the build, and the
 //! source is what runs. It asks one node, which asks the others, because browsers do not let a page read from other origins.
 
+use std::borrow::Cow;
+
 use axum::{
     Router,
     extract::{Path, State},
@@ -35,7 +37,12 @@ const FILES: &[(&str, &str, &str)] = files![
     "icon.svg": "image/svg+xml",
     "app.js": "text/javascript",
     "api.js": "text/javascript",
+    "access.js": "text/javascript",
+    "address.js": "text/javascript",
+    "text.js": "text/javascript",
+    "value.js": "text/javascript",
     "dom.js": "text/javascript",
+    "checker.js": "text/javascript",
     "clock.js": "text/javascript",
     "focus.js": "text/javascript",
     "shell.js": "text/javascript",
@@ -61,23 +68,21 @@ const FILES: &[(&str, &str, &str)] = files![
 
 /// The routes. A browser that opens `/` is sent to the console.
 pub(in crate::api) fn router(is_demo: bool) -> Router {
-    let policy = format!("{POLICY}{}", if is_demo { DEMO } else { "" });
-    let policy = HeaderValue::try_from(policy).expect("visible characters");
     Router::new()
         // HAProxy's plain HTTP check, and others that only ask whether there is a server.
         .route("/", get(root).options(|| async { StatusCode::OK }))
         .route("/console", get(|| async { Redirect::temporary("/console/") }))
         .route("/console/", get(index))
         .route("/console/{name}", get(named))
-        .with_state(policy)
+        .with_state(is_demo)
 }
 
-async fn index(State(policy): State<HeaderValue>, headers: HeaderMap) -> Response {
-    file("index.html", &headers, policy)
+async fn index(State(is_demo): State<bool>, headers: HeaderMap) -> Response {
+    file("index.html", &headers, is_demo)
 }
 
-async fn named(State(policy): State<HeaderValue>, Path(name): Path<String>, headers: HeaderMap) -> Response {
-    file(&name, &headers, policy)
+async fn named(State(is_demo): State<bool>, Path(name): Path<String>, headers: HeaderMap) -> Response {
+    file(&name, &headers, is_demo)
 }
 
 async fn root(request: http::Request<axum::body::Body>) -> Response {
@@ -90,10 +95,18 @@ async fn root(request: http::Request<axum::body::Body>) -> Response {
     }
 }
 
-fn file(name: &str, asked: &HeaderMap, policy: HeaderValue) -> Response {
+fn file(name: &str, asked: &HeaderMap, is_demo: bool) -> Response {
     let Some((_, kind, text)) = FILES.iter().find(|(file, _, _)| *file == name) else {
         return (StatusCode::NOT_FOUND, "the console has no such file\n").into_response();
     };
+    let text = if is_demo && name == "index.html" {
+        Cow::Owned(text.replacen("<html", "<html data-demo", 1))
+    } else {
+        Cow::Borrowed(*text)
+    };
+
+    let policy = format!("{POLICY}{}", if is_demo { DEMO } else { "" });
+    let policy = HeaderValue::try_from(policy).expect("visible characters");
     let tag = format!("\"{:08x}\"", crc32c::crc32c(text.as_bytes()));
     let headers = [
         (header::CONTENT_TYPE, HeaderValue::from_static(kind)),
@@ -120,5 +133,5 @@ fn file(name: &str, asked: &HeaderMap, policy: HeaderValue) -> Response {
     {
         return (StatusCode::NOT_MODIFIED, headers).into_response();
     }
-    (headers, *text).into_response()
+    (headers, text).into_response()
 }

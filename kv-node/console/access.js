@@ -1,0 +1,121 @@
+// Finds what a restricted user may read. As in etcd, a request fails if it covers a single forbidden key,
+// but users may look up their own roles, and then ask for each permitted range.
+//
+// Keys here are strings with one character for each byte, which sort as the store does.
+
+import { decodeBytes, encode, etcd, prefixEnd, userName } from "./api.js";
+
+/** @typedef {{ start: string, end: string }} Range */
+
+/** Sorts after every key. */
+const NO_END = "\u0100";
+/** Keys per request of a listing. */
+const PAGE = 200;
+/** Number of keys that are searched for leases. */
+export const LEASED_KEYS_MAX = 5000;
+
+/** @type {(range: { key?: string, range_end?: string }) => Range} */
+function fromJson({ key = "", range_end }) {
+  const start = atob(key) || "\0";
+  if (!range_end) return { start, end: `${start}\0` };
+  return { start, end: atob(range_end) === "\0" ? NO_END : atob(range_end) };
+}
+
+/** @type {(range: Range) => { key: string, range_end: string }} */
+export const toJson = ({ start, end }) => ({ key: btoa(start), range_end: btoa(end === NO_END ? "\0" : end) });
+
+/** @type {(base64: string) => Range} */
+const prefixRange = (key) => fromJson({ key, range_end: prefixEnd(decodeBytes(key)) });
+
+/**
+ * The user's roles. The page does not know the name in a client certificate, so it finds none for that.
+ * @type {() => Promise<string[]>}
+ */
+export async function ownRoles() {
+  if (!userName()) return [];
+  return (await etcd("auth/user/get", { name: userName() })).roles ?? [];
+}
+
+/**
+ * The parts of a prefix that the user's permissions cover, in order and without overlaps.
+ * @type {(prefix: string) => Promise<Range[]>}
+ */
+export async function readableRanges(prefix) {
+  const roles = await Promise.all((await ownRoles()).map((role) => etcd("auth/role/get", { role })));
+  const granted = roles.flatMap(({ perm = [] }) => perm).filter(({ permType }) => permType !== "WRITE").map(fromJson);
+  granted.sort((a, b) => (a.start < b.start ? -1 : 1));
+
+  const wanted = prefixRange(encode(prefix));
+  const ranges = [];
+  for (const range of granted) {
+    const reached = ranges.at(-1)?.end ?? wanted.start;
+    const start = range.start > reached ? range.start : reached;
+    const end = range.end < wanted.end ? range.end : wanted.end;
+    if (start < end) ranges.push({ start, end });
+  }
+  return ranges;
+}
+
+/**
+ * The keys and folders directly below a prefix, from `cursor` on. A permitted folder may be empty.
+ * @type {(ranges: Range[], prefix: string, cursor: string) => AsyncGenerator<{ key: string, isFolder: boolean }>}
+ */
+async function* walk(ranges, prefix, cursor) {
+  const { length } = atob(encode(prefix));
+  const folderOf = (key) => key.slice(0, key.indexOf("/", length) + 1);
+
+  for (const { start, end } of ranges) {
+    if (cursor < start) cursor = start;
+    while (cursor < end) {
+      const isInOneFolder = folderOf(cursor) && end <= prefixRange(btoa(folderOf(cursor))).end;
+      const { keys, more } = isInOneFolder ? { keys: [cursor] } : await firstKeys({ start: cursor, end });
+
+      for (const key of keys) {
+        if (key < cursor) continue;
+        const folder = folderOf(key);
+        yield { key: folder || key, isFolder: Boolean(folder) };
+        cursor = folder ? prefixRange(btoa(folder)).end : `${key}\0`;
+      }
+      if (!more) break;
+    }
+  }
+}
+
+/** @type {(range: Range) => Promise<{ keys: string[], more?: boolean }>} */
+async function firstKeys(range) {
+  const { kvs = [], more } = await etcd("kv/range", { ...toJson(range), keys_only: true, limit: PAGE });
+  return { keys: kvs.map(({ key }) => atob(key)), more };
+}
+
+/**
+ * Like `GET /v1/kv/?delimiter=/`, but lists only what the user may read.
+ * @type {(prefix: string, cursor: string, limit: number) => Promise<object>}
+ */
+export async function readableLevel(prefix, cursor, limit) {
+  const page = { items: [], prefixes: [], ranges: await readableRanges(prefix) };
+  for await (const { key, isFolder } of walk(page.ranges, prefix, cursor)) {
+    if (page.items.length + page.prefixes.length === limit) return { ...page, more: true, cursor: key };
+    (isFolder ? page.prefixes : page.items).push({ key_base64: btoa(key) });
+  }
+  return page;
+}
+
+/**
+ * The readable keys that have a lease, in base64 and by lease ID.
+ * @type {() => Promise<{ keys: Map<string, string[]>, isComplete: boolean }>}
+ */
+export async function readableLeases() {
+  const keys = new Map();
+  let limit = LEASED_KEYS_MAX;
+  for (const range of await readableRanges("")) {
+    const { kvs = [] } = await etcd("kv/range", { ...toJson(range), keys_only: true, limit });
+    for (const { key, lease } of kvs.filter((kv) => kv.lease)) {
+      if (!keys.has(lease)) keys.set(lease, []);
+      keys.get(lease).push(key);
+    }
+
+    limit -= kvs.length;
+    if (!limit) break;
+  }
+  return { keys, isComplete: limit > 0 };
+}

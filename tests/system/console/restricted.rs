@@ -1,0 +1,96 @@
+//! The console for a user who may read only some keys.
+
+use kv_client::{Client, Credentials};
+use kv_proto::authpb::{Permission, permission::Type};
+use kv_proto::etcdserverpb::{AuthRoleAddRequest, AuthUserGrantRoleRequest, PutRequest};
+use serde_json::json;
+
+use super::{Console, NAMES, enable_users};
+use crate::harness::put_request;
+
+const ROWS: &str = "return [...document.querySelectorAll('.tree li')].map((row) => row.textContent)";
+const ERRORS: &str =
+    "return [...document.querySelectorAll('main .bad')].filter((it) => it.checkVisibility()).length";
+/// Too large for a number in JavaScript.
+const LEASE: i64 = 0x7fff_ffff_ffff_fff1;
+
+async fn write_keys(root: &Client) {
+    for id in [LEASE, 2] {
+        root.lease_grant(3600, id).await.unwrap();
+    }
+    for (key, lease) in [
+        ("app/web/lock/7ffffffffffffff1", LEASE),
+        ("app/secret", LEASE),
+        ("inbox", 2),
+        ("motd", 0),
+        ("x/1", 0),
+        ("x/2", 0),
+        ("z", 0),
+    ] {
+        root.put(PutRequest {
+            lease,
+            ..put_request(key, "worker")
+        })
+        .await
+        .unwrap();
+    }
+}
+
+async fn grant_permissions(root: &Client) {
+    root.role_add(AuthRoleAddRequest { name: "web".into() })
+        .await
+        .unwrap();
+    for (kind, key, end) in [
+        (Type::Readwrite, "app/web/", "app/web0"),
+        (Type::Write, "inbox", ""),
+        (Type::Read, "motd", ""),
+        (Type::Read, "w", "\0"),
+        (Type::Read, "z", ""),
+    ] {
+        let permission = Permission {
+            perm_type: kind.into(),
+            key: key.into(),
+            range_end: end.into(),
+        };
+        root.role_grant_permission("web", permission).await.unwrap();
+    }
+
+    let grant = AuthUserGrantRoleRequest {
+        user: "bob".into(),
+        role: "web".into(),
+    };
+    root.user_grant_role(grant).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pages_show_what_a_restricted_user_may_read() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let console = Console::open(false).await;
+    let browser = &console.browser;
+    browser.go("about:blank").await;
+    enable_users(&console.client(), &["root"], &["bob"]).await;
+    let root = console.client_with(Some(Credentials::new("root", Some("secret"))));
+    write_keys(&root).await;
+    grant_permissions(&root).await;
+
+    browser.go(&console.url("keys")).await;
+    console.log_in("bob", "secret").await;
+    console.shows(ROWS, json!(["app/", "motd", "x/", "z"])).await;
+    assert_eq!(browser.run(ERRORS).await, 0);
+    browser.press("app/").await;
+    console.shows(ROWS, json!(["web/"])).await;
+    browser.press("web/").await;
+    browser.press("lock/7ffffffffffffff1").await;
+    browser.sees("lease 7ffffffffffffff1: ").await;
+
+    browser.press("Leases & locks").await;
+    console.shows(NAMES, json!(["7ffffffffffffff1"])).await;
+    browser.sees("worker has held it for").await;
+    assert_eq!(browser.run(ERRORS).await, 0);
+
+    browser.press("Users").await;
+    console.shows(NAMES, json!(["bob", "web"])).await;
+    console.end().await;
+}

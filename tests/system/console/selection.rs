@@ -1,0 +1,50 @@
+//! The selected key is highlighted, and is part of the page's address.
+
+use serde_json::json;
+
+use super::Console;
+use crate::harness::put;
+
+/// The address, the highlighted row and the value.
+const SELECTION: &str = "const text = (part) => document.querySelector(part)?.textContent;
+    return [location.hash, text('.tree [aria-current]'), text('.viewer pre')]";
+
+/// Each key with the address of its folder, its row and its own address.
+const KEYS: [(&[u8], &str, &str, &str); 5] = [
+    (b"app/color", "app/", "color", "app/color"),
+    (b"app/", "app/", "(empty name)", "app/?key=app/"),
+    (b"a?key=#%41 +", "", "a?key=#%41 +", "a%3fkey%3d%23%2541%20%2b"),
+    (b"\xff/a\n", "%ff/", "a\\u000a", "%ff/a%0a"),
+    (b"..", "", "..", ".."),
+];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_selection_survives_a_reload_and_follows_the_back_button() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let console = Console::open(false).await;
+    let browser = &console.browser;
+    for (key, _, row, _) in KEYS {
+        put(&console.client(), key, row).await.unwrap();
+    }
+
+    for (_, folder, row, address) in KEYS {
+        let selected = json!([format!("#/keys/{address}"), row, row]);
+        browser.go(&console.url(&format!("keys/{folder}"))).await;
+        browser
+            .act(&format!("//button[@class='key'][.='{row}']"), "click", json!({}))
+            .await;
+        console.shows(SELECTION, selected.clone()).await;
+
+        browser.run("history.back()").await;
+        console
+            .shows(SELECTION, json!([format!("#/keys/{folder}"), null, null]))
+            .await;
+
+        browser.go("about:blank").await;
+        browser.go(&console.url(&format!("keys/{address}"))).await;
+        console.shows(SELECTION, selected).await;
+    }
+    console.end().await;
+}

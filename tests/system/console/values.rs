@@ -1,0 +1,114 @@
+//! Views, diffs, previews and the editor show a value as it is stored.
+
+use kv_proto::etcdserverpb::RangeRequest;
+use serde_json::json;
+
+use super::Console;
+use crate::harness::put;
+
+const VIEW: &str = "return document.querySelector('.viewer pre')?.textContent";
+const DIFF: &str = "return document.querySelector('.revisions .diff')?.textContent";
+const PREVIEW: &str = "return document.querySelector('dialog .diff')?.textContent";
+
+/// Writes the values one after the other, and opens their key.
+async fn open_key(console: &Console, key: &str, values: &[&[u8]]) {
+    for value in values {
+        put(&console.client(), key.to_owned(), value.to_vec())
+            .await
+            .unwrap();
+    }
+    console.browser.go(&console.url(&format!("keys/{key}"))).await;
+    console.browser.finds(&format!("//h2[.='{key}']")).await;
+}
+
+async fn check_views(console: &Console) {
+    let stored = br#"{"id":9007199254740993,"2":1.0,"1":[1e3,-0,{}],"id":"\u00e9\/\", \\"}"#;
+    let formatted = r#"{
+  "id": 9007199254740993,
+  "2": 1.0,
+  "1": [
+    1e3,
+    -0,
+    {}
+  ],
+  "id": "\u00e9\/\", \\"
+}"#;
+    open_key(console, "json", &[stored]).await;
+    console.shows(VIEW, json!(formatted)).await;
+
+    open_key(console, "hidden", &["\u{feff}a\r\0\u{202e}\u{fffd}".as_bytes()]).await;
+    console
+        .shows(VIEW, json!("\\ufeffa\\r\\u0000\\u202e\u{fffd}"))
+        .await;
+
+    open_key(console, "invalid", &[b"\xc3\xa9\xe9"]).await;
+    console.browser.press("Text").await;
+    console.shows(VIEW, json!("é\\xe9")).await;
+}
+
+async fn check_diffs(console: &Console) {
+    open_key(console, "spaces", &[b"[1]", b"[ 1]"]).await;
+    console
+        .shows(
+            DIFF,
+            json!("old: [1]\nnew: [ 1]\n     (only white space differs)\n"),
+        )
+        .await;
+
+    let diff = |old, new| json!(format!("     [\nold:   {old}\nnew:   {new}\n     ]\n"));
+    open_key(console, "id", &[b"[9007199254740992]", b"[9007199254740993]"]).await;
+    console
+        .shows(DIFF, diff("9007199254740992", "9007199254740993"))
+        .await;
+
+    console.browser.press("Restore").await;
+    console.browser.press("Allow changes").await;
+    console
+        .shows(PREVIEW, diff("9007199254740993", "9007199254740992"))
+        .await;
+    console.browser.press("Cancel").await;
+}
+
+async fn check_editor(console: &Console) {
+    let browser = &console.browser;
+    for (key, value, added) in [
+        ("windows", "\u{feff}a\r\nb", "\r\nc"),
+        ("unix", "\n1.0\0\u{a0}\u{202e} ", "\nc"),
+    ] {
+        open_key(console, key, &[value.as_bytes()]).await;
+        browser.press("Edit").await;
+        browser
+            .act("//dialog[@open]//textarea", "value", json!({"text": "\nc"}))
+            .await;
+        browser.press("Write").await;
+        browser.sees("written 2 times").await;
+
+        let read = RangeRequest {
+            key: key.into(),
+            ..RangeRequest::default()
+        };
+        let stored = console.client().range(read).await.unwrap().kvs.remove(0);
+        assert_eq!(stored.value, format!("{value}{added}"));
+    }
+
+    for (key, value) in [("mixed", &b"a\r\nb\n"[..]), ("latin", b"caf\xe9")] {
+        open_key(console, key, &[value]).await;
+        browser.press("Edit").await;
+        browser
+            .finds("//dialog[@open]//h2[.='This value cannot be edited here']")
+            .await;
+        browser.press("Close").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn values_are_shown_and_edited_exactly() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let console = Console::open(false).await;
+    check_views(&console).await;
+    check_diffs(&console).await;
+    check_editor(&console).await;
+    console.end().await;
+}
