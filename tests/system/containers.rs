@@ -7,6 +7,7 @@
 
 mod chaos;
 mod files;
+mod image;
 mod readme;
 mod sequences;
 mod testcontainers;
@@ -413,6 +414,7 @@ fn base_images() -> Command {
 }
 
 /// Builds the image around the binaries under test, on a Debian whose C library can run them.
+/// The context lacks deploy/docker, as in the command that release 0.1.4 documented.
 fn build_around(image: &str, dockerfile: &str, binaries: &[&str]) {
     let context = tempfile::tempdir().unwrap();
     let place = |file: &str| context.path().join(file);
@@ -582,6 +584,8 @@ async fn containers_keep_names_through_kill_scale_and_restart() {
     the_image_replaces_that_of_etcd(&project.image).await;
     has_the_links_of_the_package(&project.image);
 
+    // README's commands make their own image.
+    docker(&["image", "rm", &project.image]);
     readme::start_five_nodes(&project, Compose::Version2).await;
     scaling_web_apps_keeps_the_nodes(&project);
     commands_have_a_temporary_directory(&project);

@@ -1,9 +1,9 @@
-//! Runs the Compose commands of README.md as they are written, except for their ports and pauses.
+//! Runs the Compose commands of README.md as they are written, except for their image name, ports and pauses.
 
 use std::process::Command;
 
 use super::{Compose, INSPECT_PAUSE, Project, ROOT};
-use crate::harness::{Execute, Finished, eventually};
+use crate::harness::{Execute, Finished, QUORATE, eventually};
 
 const README: &str = include_str!("../../../README.md");
 
@@ -48,7 +48,8 @@ impl Example {
     }
 
     fn run(&self, project: &Project, line: &str) -> Finished {
-        let mut exports = self.exports.to_owned();
+        assert!(self.exports.contains("QUORATE_IMAGE=quorate:demo "));
+        let mut exports = self.exports.replace("quorate:demo", &project.image);
         for (written, free) in ["=9080", "=9379", "=9404"].into_iter().zip(project.http_port..) {
             exports = exports.replace(written, &format!("={free}"));
         }
@@ -58,7 +59,7 @@ impl Example {
             .args(&project.compose)
             .current_dir(ROOT)
             .env("COMPOSE_PROJECT_NAME", &project.name)
-            .env("QUORATE_IMAGE", &project.image)
+            .env("QUORATE_BINARY", QUORATE)
             .env("QUORATE_REAP_AFTER", project.reap_after)
             .run()
     }

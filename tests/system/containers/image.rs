@@ -1,0 +1,139 @@
+//! The scripts that build the image. These tests start no containers.
+
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+use std::time::UNIX_EPOCH;
+
+use super::ROOT;
+use crate::harness::{Execute, Finished, QUORATE};
+
+const MANIFEST: &str = r#"
+[package]
+name = "quorate"
+edition = "2024"
+
+[workspace]
+
+[dependencies]
+member = { path = "member" }
+patched = "0.0.0"
+
+[patch.crates-io]
+patched = { path = "patched" }
+"#;
+
+/// A workspace with each kind of crate that the skeleton treats differently.
+const WORKSPACE: [(&str, &str); 7] = [
+    ("Cargo.toml", MANIFEST),
+    ("build.rs", r#"fn main() { println!("cargo::rustc-env=A=1"); }"#),
+    (
+        "src/main.rs",
+        r#"fn main() { print!("{} {} {}", env!("A"), member::B, patched::C); }"#,
+    ),
+    ("member/Cargo.toml", "package.name = 'member'"),
+    ("member/src/lib.rs", "pub const B: u8 = 2;"),
+    ("patched/Cargo.toml", "package.name = 'patched'"),
+    ("patched/src/lib.rs", "pub const C: u8 = 3;"),
+];
+
+/// Writes an executable file that looks older than any build.
+fn write(path: &Path, text: &str) {
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, text).unwrap();
+    fs::set_permissions(path, Permissions::from_mode(0o755)).unwrap();
+    File::open(path).unwrap().set_modified(UNIX_EPOCH).unwrap();
+}
+
+/// Runs a command with the Cargo settings of the builder stage, and returns all of its output.
+fn shell(dir: &Path, line: &str) -> String {
+    Command::new("sh")
+        .args(["-ec", &format!("exec 2>&1; {line}")])
+        .current_dir(dir)
+        .env_remove("CARGO_TARGET_DIR")
+        .env_remove("RUSTC_WORKSPACE_WRAPPER")
+        .env("CARGO_NET_OFFLINE", "true")
+        .env("CARGO_TERM_COLOR", "never")
+        .run()
+        .assert_success()
+}
+
+#[test]
+fn an_edit_keeps_the_dependencies_and_old_sources_replace_the_skeleton() {
+    let dir = tempfile::tempdir().unwrap();
+    let [sources, layer] = ["sources", "layer"].map(|name| dir.path().join(name));
+    let script = (
+        "deploy/docker/build",
+        include_str!("../../../deploy/docker/build"),
+    );
+    for (file, text) in WORKSPACE.into_iter().chain([script]) {
+        write(&sources.join(file), text);
+    }
+    shell(
+        &sources,
+        "cargo generate-lockfile; sh deploy/docker/build skeleton ../layer",
+    );
+
+    write(&sources.join("member/src/lib.rs"), "mod b; pub use b::B;");
+    write(&sources.join("member/src/b.rs"), "pub const B: u8 = 7;");
+    shell(
+        &sources,
+        "sh deploy/docker/build skeleton ../next; diff -r ../layer ../next",
+    );
+
+    let log = shell(&layer, "sh deploy/docker/build release");
+    assert!(log.contains("Compiling patched"), "{log}");
+
+    shell(&layer, "cp -a ../sources/. .; touch patched/src/lib.rs");
+    let log = shell(&layer, "sh deploy/docker/build release");
+    assert!(!log.contains("Compiling patched"), "{log}");
+    assert_eq!(shell(&layer, "target/release/quorate"), "1 7 3");
+}
+
+#[test]
+fn the_skeleton_has_the_dependencies_and_features_of_the_workspace() {
+    let dir = tempfile::tempdir().unwrap();
+    Command::new("sh")
+        .args(["deploy/docker/build", "skeleton"])
+        .arg(dir.path())
+        .current_dir(ROOT)
+        .run()
+        .assert_success();
+
+    let tree = |root: &Path| {
+        let root = root.canonicalize().unwrap();
+        let tree = shell(
+            &root,
+            "cargo tree --quiet --locked --edges no-dev --format '{p} {f}'",
+        );
+        tree.replace(&format!("({}", root.display()), "(.")
+    };
+    assert_eq!(tree(dir.path()), tree(Path::new(ROOT)));
+}
+
+/// Runs scripts/image as on macOS, with a Docker that only prints its arguments.
+fn image_on_macos(binary: &str) -> Finished {
+    let dir = tempfile::tempdir().unwrap();
+    write(&dir.path().join("uname"), "#!/bin/sh\necho Darwin");
+    write(&dir.path().join("docker"), "#!/bin/sh\necho \"$@\" >&2");
+
+    let path = format!("{}:{}", dir.path().display(), std::env::var("PATH").unwrap());
+    Command::new(Path::new(ROOT).join("scripts/image"))
+        .env("PATH", path)
+        .env("QUORATE_BINARY", binary)
+        .run()
+}
+
+#[test]
+fn only_a_linux_binary_is_packaged_and_never_under_the_name_of_the_release() {
+    for (binary, is_packaged) in [("", false), (QUORATE, true)] {
+        let finished = image_on_macos(binary);
+        let calls = finished.stderr_text();
+        finished.assert_success();
+        assert!(calls.contains("--tag quorate:demo "), "{calls}");
+        assert_eq!(calls.contains("PREBUILT"), is_packaged, "{calls}");
+    }
+
+    image_on_macos(&format!("{ROOT}/Dockerfile")).assert_failure(1, "is not a Linux binary");
+}
