@@ -1,5 +1,6 @@
 //! `quorate demo`: it becomes ready, reports and restarts processes that die, and leaves no processes behind.
 
+mod checker;
 mod guests;
 
 use std::net::{Ipv4Addr, TcpListener};
