@@ -11,7 +11,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use clap::{Arg, Command, CommandFactory, Parser, Subcommand, error::ErrorKind};
-use kv_cli::internals::Cli;
+use kv_cli::internals::{Cli, with_concise_help, with_safe_suggestions};
 use kv_node::cli::like_etcd;
 use kv_process::{errln, outln, settings};
 use loadbalancer::commands;
@@ -190,7 +190,7 @@ fn parse_client(program: &str, arguments: &[OsString]) -> Cli {
         && let Err(better) = whole().try_get_matches_from(arguments)
         && better.kind() == ErrorKind::InvalidSubcommand
     {
-        error = Cli::with_safe_suggestions(better, &whole(), &arguments[1..]);
+        error = with_safe_suggestions(better, &whole(), &arguments[1..]);
     }
 
     Cli::mark_rejected_restore(arguments);
@@ -291,7 +291,7 @@ fn parse_own(arguments: &[OsString], warnings: &mut Vec<String>) -> OwnCommand {
     // A node needs its name as it is written, to find the directory that a release before 0.1.2 has named after it.
     let is_setting = |arg: &Arg| !(is_node && arg.get_id() == "name");
     // Parses with all commands, so that the help contains the client's. Only ours can get here.
-    let parser = Cli::with_concise_help(whole());
+    let parser = with_concise_help(whole());
     #[cfg(feature = "demo")]
     let parser = with_fault_help(parser, &arguments);
     let matches = match settings::matches(parser, &arguments, is_setting, &mut |warning| {
@@ -302,7 +302,7 @@ fn parse_own(arguments: &[OsString], warnings: &mut Vec<String>) -> OwnCommand {
             // The warnings may explain why a flag is missing.
             warnings.iter().for_each(|warning| errln!("{warning}"));
             let words = arguments.get(1..).unwrap_or_default();
-            usage::exit(&command(), &Cli::with_safe_suggestions(error, &whole(), words))
+            usage::exit(&command(), &with_safe_suggestions(error, &whole(), words))
         }
     };
     match <Own as clap::FromArgMatches>::from_arg_matches(&matches) {

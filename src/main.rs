@@ -154,7 +154,7 @@ async fn run(command: OwnCommand, warnings: Vec<String>) -> anyhow::Result<ExitC
         }
         OwnCommand::Health(args) => return Ok(health::run(args).await),
         OwnCommand::Completion { shell } => {
-            let script = kv_cli::internals::Cli::completion(shell, cli::for_completion());
+            let script = kv_cli::internals::completion(shell, cli::for_completion());
             kv_process::output::print(script).context("cannot write to standard output")?;
         }
     }

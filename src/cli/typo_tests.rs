@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 
 use clap::{Command, error::ContextKind};
-use kv_cli::internals::Cli;
+use kv_cli::internals::with_safe_suggestions;
 
 /// Written independently of the lists that the suggestions use.
 const DANGEROUS: &str = "\
@@ -79,7 +79,7 @@ fn no_typo_gets_a_dangerous_suggestion() {
         };
         prevented += usize::from(suggests_danger(&error));
 
-        let error = Cli::with_safe_suggestions(error, &program, &words[1..]);
+        let error = with_safe_suggestions(error, &program, &words[1..]);
         assert!(!suggests_danger(&error), "{line}: {error}");
     }
     assert!(

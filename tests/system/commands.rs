@@ -1,11 +1,23 @@
 //! Command lines of the client and the node, on real processes.
 
+mod completion;
+mod help;
+
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
 use crate::harness::{
     Execute, Process, QUORATE, System, eventually, make_files_open, open_to_others, quorate,
 };
+
+/// A command for `line`, whose first word is the name under which the program is called.
+fn called_as(line: &str) -> Command {
+    let mut words = line.split_whitespace();
+    let mut command = quorate();
+    command.arg0(words.next().unwrap()).args(words);
+    command
+}
 
 /// Runs `quorate ARGS` in a directory. Returns its output, or its error messages if it failed.
 fn quorate_in(dir: &Path, args: &[&str]) -> Result<String, String> {

@@ -25,7 +25,8 @@ Exit codes:
   1  the server rejected the request, or any other error
   2  invalid command line, or invalid text of a transaction; nothing was sent
   3  get: the key does not exist; lease: the lease does not exist
-  4  txn: a compare was false, so the failure requests were run
+  4  txn: a compare was false, so the failure requests were run;
+     conditional put, edit: the key was not as expected; nothing was written
   5  no endpoint reachable or no leader; nothing was executed
   6  a read or a login timed out; nothing was changed
   7  a write got no response: it may or may not have been executed.
@@ -71,28 +72,6 @@ fn of_program(text: &str, program: &str) -> String {
 }
 
 impl Cli {
-    /// Shortens the help of a program for the terminal.
-    #[must_use]
-    pub fn with_concise_help(program: Command) -> Command {
-        concise::with_concise_help(program)
-    }
-
-    /// Replaces the suggestions in an error that `program` has returned for `words`.
-    #[must_use]
-    pub fn with_safe_suggestions(
-        error: clap::Error,
-        program: &Command,
-        words: &[std::ffi::OsString],
-    ) -> clap::Error {
-        suggestions::with_safe_suggestions(error, program, words)
-    }
-
-    /// The completion script of a command for a shell.
-    #[must_use]
-    pub fn completion(shell: clap_complete::Shell, command: Command) -> Vec<u8> {
-        completion::completion(shell, command)
-    }
-
     /// The parser under a program's name.
     #[must_use]
     pub fn parser(program: &str) -> Command {

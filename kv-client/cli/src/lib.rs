@@ -106,6 +106,8 @@ pub mod internals {
     pub use crate::args::Cli;
     pub use crate::global::Global;
     pub use crate::groups::with_grouped_help;
-    pub use crate::run::completion;
+    pub use crate::help::{
+        completion::completion, concise::with_concise_help, suggestions::with_safe_suggestions,
+    };
     pub use crate::unoptimized::BUILD_WARNING;
 }

@@ -18,6 +18,7 @@ use super::{
     commands::{Outcome, Session},
     exit::{Exit, Failure},
     global::{Global, WriteOut},
+    help::completion::completion,
     lease::LeaseCommand,
     members::MemberCommand,
     migrate, output,
@@ -53,15 +54,6 @@ impl Cli {
 pub fn print_completion(shell: clap_complete::Shell, command: clap::Command) {
     // The released signature has no result.
     let _ = output::print(completion(shell, command));
-}
-
-/// The completion script of a command for a shell.
-#[must_use]
-pub fn completion(shell: clap_complete::Shell, mut command: clap::Command) -> Vec<u8> {
-    let name = command.get_name().to_owned();
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut command, name, &mut script);
-    script
 }
 
 /// Runs a line of `repl`. The output of a script is read later, by somebody who has a shell.

@@ -1,6 +1,6 @@
 //! Completion scripts for shells.
 
-use clap::Command;
+use clap::{Arg, Command};
 use clap_complete::Shell;
 
 use crate::args::{Action, Cli};
@@ -8,12 +8,13 @@ use crate::global::output_alias;
 
 /// The completion script of a command for a shell.
 #[must_use]
-pub(crate) fn completion(shell: Shell, command: Command) -> Vec<u8> {
+pub fn completion(shell: Shell, command: Command) -> Vec<u8> {
     let name = command.get_name().to_owned();
     match shell {
         Shell::Bash => bash_script(command, &name),
         // The script skips flags to find the subcommand, but does not recognize their aliases there.
         Shell::Fish => generate(shell, output_alias::separate(command), &name),
+        Shell::Zsh => generate(shell, with_escaped_colons(command), &name),
         _ => generate(shell, command, &name),
     }
 }
@@ -28,6 +29,18 @@ fn bash_script(command: Command, name: &str) -> Vec<u8> {
     String::from_utf8_lossy(&script)
         .replace(&registration(&identifier), &registration(name))
         .into_bytes()
+}
+
+/// clap_complete does not escape value names, so zsh would take `HOST:PORT` for two values.
+fn with_escaped_colons(command: Command) -> Command {
+    let escape = |flag: Arg| match flag.get_value_names() {
+        Some([name]) => {
+            let escaped = name.replace(':', r"\:");
+            flag.value_name(escaped)
+        }
+        _ => flag,
+    };
+    command.mut_args(escape).mut_subcommands(with_escaped_colons)
 }
 
 fn generate(shell: Shell, mut command: Command, name: &str) -> Vec<u8> {

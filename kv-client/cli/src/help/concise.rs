@@ -22,7 +22,7 @@ const DESCRIPTION_TEMPLATE: &str = "{before-help}{usage-heading} {usage}\n\n{all
 
 /// Shortens the help of a program, and of those of its commands that take the client's global options.
 #[must_use]
-pub(crate) fn with_concise_help(program: Command) -> Command {
+pub fn with_concise_help(program: Command) -> Command {
     let name = program.get_name().to_owned();
     let is_client = has_client_options(&program);
 

@@ -19,7 +19,7 @@ use super::concise::options_help;
 /// Replaces the suggestions in an error that `program` has returned for `words`, which exclude the program's
 /// name. Also answers `help options`, which is an unknown command to clap.
 #[must_use]
-pub(crate) fn with_safe_suggestions(mut error: Error, program: &Command, words: &[OsString]) -> Error {
+pub fn with_safe_suggestions(mut error: Error, program: &Command, words: &[OsString]) -> Error {
     let selected = Selected::find(program, words);
     match error.kind() {
         ErrorKind::InvalidSubcommand => {

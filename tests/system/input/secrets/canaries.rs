@@ -69,7 +69,7 @@ fn check_all(shell: &Shell, canaries: &Canaries, commands: &[String]) {
         ));
         assert_eq!(
             outcome.is_ok(),
-            command.ends_with("--help"),
+            command.ends_with("--help") || command.ends_with("help options"),
             "{command}: {outcome:?}"
         );
         let output = outcome.unwrap_or_else(|output| output);
@@ -176,7 +176,7 @@ fn a_secret_in_the_place_of_a_path_is_not_shown() {
             format!("{node} --cert-file cert --key-file {key}"),
             format!("{client} --key {key}"),
             format!("QUORATE_KEY_FILE={key} quorate balancer --help"),
-            format!("ETCDCTL_KEY={key} quorate get --help"),
+            format!("ETCDCTL_KEY={key} quorate help options"),
         ];
         check_all(&shell, &canaries, &commands);
     }
@@ -213,8 +213,14 @@ fn a_password_is_not_shown() {
     let variables = variables
         .map(|variable| format!("{variable}={PASSWORD}"))
         .join(" ");
-    let helps = ["node", "balancer", "web", "demo", "get"]
-        .map(|command| format!("{variables} quorate {command} --help"));
+    let helps = [
+        "node --help",
+        "balancer --help",
+        "web --help",
+        "demo --help",
+        "help options",
+    ]
+    .map(|command| format!("{variables} quorate {command}"));
     check_all(&shell, &canaries, &helps);
     let commands = [
         format!("{web} --user a:{PASSWORD} --password-file /dev/null"),
@@ -255,7 +261,7 @@ fn a_password_in_a_url_is_not_shown() {
     let node = format!("quorate node {}", member_flags("http", port));
     let commands = [
         format!("quorate get k --endpoints {url}"),
-        format!("ETCDCTL_ENDPOINTS={url} quorate get --help"),
+        format!("ETCDCTL_ENDPOINTS={url} quorate help options"),
         format!("quorate health {url}"),
         format!("quorate web --listen 127.0.0.1:{port} --endpoints {url}"),
         format!("quorate balancer {} --seed {url}", balancer_flags(port)),
