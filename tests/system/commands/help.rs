@@ -60,7 +60,7 @@ async fn the_examples_work() {
     let outputs: Vec<_> = examples.map(|line| client(line).run().assert_success()).collect();
     assert_eq!(outputs.len(), 3);
     assert_eq!(outputs[..2], ["OK\n", "hello\n"]);
-    assert!(outputs[2].contains("hello"), "{outputs:?}");
+    assert!(outputs[2].contains("created greeting"), "{outputs:?}");
 
     // A variable that needs cleaning is passed on as a flag, which must not collide with the alias.
     let json = client("kv-client get greeting -o json")

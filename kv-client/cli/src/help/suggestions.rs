@@ -174,7 +174,7 @@ fn remove_dangerous_flags(error: &mut Error, selected: &Selected<'_>) {
     }
 
     // The other tips name a subcommand's flag, or advise `--`. That would turn `del -r app` into the deletion
-    // of all keys from "-r" to "app". `put` needs the advice for negative numbers.
+    // of all keys from "-r" to "app". `put` needs the advice for values that begin with a hyphen.
     let tips = error
         .get(ContextKind::Suggested)
         .map(ToString::to_string)

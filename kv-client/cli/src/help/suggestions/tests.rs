@@ -37,7 +37,7 @@ fn habits_and_typos_get_one_useful_tip() {
         ("get k --prefx", "'--prefix'"),
         ("--prefix get k", "'get --prefix'"),
         ("del k --dryrun", "'--dry-run'"),
-        ("put k -1", "'-- -1'"),
+        ("put k -x", "'-- -x'"),
     ] {
         for error in errors(line) {
             assert!(error.contains(tip), "{line}: {error}");
