@@ -345,10 +345,10 @@ async fn backends_decide_about_traces_that_the_balancer_does_not_record() {
     let collector = Collector::start(Security::Plain).await;
     for variables in [
         &[][..],
-        &[&collector.endpoint(), "OTEL_SDK_DISABLED=true"],
-        &[&collector.endpoint(), "OTEL_TRACES_EXPORTER=none"],
+        &[collector.endpoint().as_str(), "OTEL_SDK_DISABLED=true"],
+        &[collector.endpoint().as_str(), "OTEL_TRACES_EXPORTER=none"],
         &[
-            &collector.endpoint(),
+            collector.endpoint().as_str(),
             "OTEL_TRACES_SAMPLER=traceidratio",
             "OTEL_TRACES_SAMPLER_ARG=0",
         ],
