@@ -2,6 +2,7 @@
 
 use std::io::{IsTerminal, Write};
 
+use kv_process::errln;
 use kv_proto::etcdserverpb::{CompactionRequest, RangeResponse, ResponseHeader, request_op::Request};
 
 use super::{
@@ -182,7 +183,7 @@ impl Session {
         shown
     }
 
-    pub(super) async fn txn(&self, args: TxnArgs) -> Outcome {
+    fn read_txn(&self, args: TxnArgs) -> Result<script::Script, Failure> {
         // Standard output is reserved for the response.
         let mut stderr = std::io::stderr();
         let is_asked = args.interactive || std::io::stdin().is_terminal();
@@ -190,6 +191,18 @@ impl Session {
         let failed = |why: String| Failure::usage(format!("transaction: {why}"), "see: txn --help");
         let mut lines = lines::of_stdin().map_err(|error| failed(error.to_string()))?;
         let script = script::read(&mut *lines, prompt).map_err(|error| failed(error.to_string()))?;
+
+        if script.is_input_empty {
+            if self.caller == Caller::Etcdctl {
+                return Err(failed("standard input is empty".to_owned()));
+            }
+            errln!("warning: standard input is empty, so the transaction does nothing");
+        }
+        Ok(script)
+    }
+
+    pub(super) async fn txn(&self, args: TxnArgs) -> Outcome {
+        let script = self.read_txn(args)?;
 
         warn_of_ranges(&script.implicit_ranges).await;
         let may_delete_all =

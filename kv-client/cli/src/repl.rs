@@ -217,9 +217,10 @@ async fn one(mut line: Cli, global: &Global, execute: Execute) -> Exit {
         own.password.clone_from(&global.password);
     }
     // Clients of etcd could not write until the next attempt if a move ended halfway.
+    // During an edit, Ctrl-C is meant for the editor.
     let listens_itself = matches!(
         line.action,
-        Some(Action::Lock(_) | Action::Elect(_) | Action::Migrate(_))
+        Some(Action::Lock(_) | Action::Elect(_) | Action::Migrate(_) | Action::Edit(_))
     );
     let command = execute(line);
     if listens_itself {

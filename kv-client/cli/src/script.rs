@@ -30,6 +30,8 @@ pub(super) struct Script {
     pub(super) failure_views: Vec<RangeView>,
     /// The deletions of both branches that have a range end, but not `--range`.
     pub(super) implicit_ranges: Vec<DeleteRangeRequest>,
+    /// Whether the input had no line at all, not even an empty one.
+    pub(super) is_input_empty: bool,
 }
 
 /// Why a transaction cannot be read.
@@ -112,6 +114,7 @@ pub(super) fn read(lines: &mut dyn Lines, mut prompt: Option<&mut dyn Write>) ->
         lines,
         number: 0,
         bytes: 0,
+        has_lines: false,
     };
     let mut script = Script::default();
     let mut requests = Requests::new();
@@ -136,6 +139,7 @@ pub(super) fn read(lines: &mut dyn Lines, mut prompt: Option<&mut dyn Write>) ->
     unparsed.into_iter().try_for_each(add)?;
     input.expect_end()?;
     script.implicit_ranges = requests.implicit_ranges;
+    script.is_input_empty = !input.has_lines;
     Ok(script)
 }
 
@@ -162,6 +166,7 @@ struct Input<'a> {
     /// The number of the last line read, starting with 1.
     number: usize,
     bytes: usize,
+    has_lines: bool,
 }
 
 impl Input<'_> {
@@ -173,6 +178,7 @@ impl Input<'_> {
         let Some(line) = line.map_err(failed)? else {
             return Ok(None);
         };
+        self.has_lines = true;
         self.bytes += line.len();
         if self.bytes > INPUT_BYTES_MAX {
             return Err(failed(LineError::TooLong));

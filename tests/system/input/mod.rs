@@ -2,6 +2,7 @@
 
 mod backups;
 mod capped;
+mod habits;
 mod log_dir;
 mod names;
 mod scripts;

@@ -5,6 +5,7 @@
 mod bench;
 mod bench_kube;
 mod commands;
+mod edit;
 mod exit_codes;
 mod formats;
 mod launcher;

@@ -1,0 +1,78 @@
+//! `edit`, with shell scripts as editors.
+
+use std::fs;
+
+use super::{Shell, Target};
+use crate::harness::Finished;
+
+const STORE: &str = "to store it: ";
+/// Begins with a dash, and has a space, a quote and a byte that is not UTF-8.
+const AWKWARD_KEY: &str = r#"-- "$(printf '\055a b\047\377')""#;
+
+impl Shell {
+    /// `script` gets the file as `$1`.
+    fn edit(&self, key: &str, script: &str) -> Finished {
+        fs::write(self.dir.path().join("editor"), script).unwrap();
+        self.run(&format!("EDITOR=false VISUAL='sh -e editor' ./kv edit {key}"))
+    }
+}
+
+#[tokio::test]
+async fn an_edit_is_private_and_keeps_the_lease() {
+    let shell = Shell::new(Target::nodes(1).await);
+    shell.output("./kv put k blue --ttl 1h");
+    let lease = || shell.output("./kv get k -w fields | grep Lease");
+    let before = lease();
+
+    let shown = shell
+        .edit("k", r#"ls -ld "${1%/*}"; echo ish >>"$1""#)
+        .assert_success();
+    assert!(shown.starts_with("drwx------"), "{shown}");
+    assert_eq!(shell.output("./kv get k --raw"), "blueish");
+    assert_eq!(lease(), before);
+
+    shell.edit("new", r#"echo created >"$1""#).assert_success();
+    assert_eq!(shell.output("./kv get new --raw"), "created");
+    assert_eq!(shell.output("ls"), "editor\netcdctl\nkv\n");
+}
+
+#[tokio::test]
+async fn a_cancelled_edit_writes_nothing() {
+    let shell = Shell::new(Target::nodes(1).await);
+    shell.output(r"./kv put k blue; printf 'a\0' | ./kv put binary");
+    let before = shell.output("./kv get k -w json");
+
+    for (key, script, code, cause) in [
+        ("k", r#"echo >>"$1""#, 0, "unchanged"),
+        ("k", r#"echo >"$1""#, 1, "the file is empty"),
+        ("k", "exit 3", 1, "exit code 3"),
+        ("k", "./no-such-editor", 2, "cannot be run"),
+        ("missing", "true", 0, "does not exist"),
+        ("binary", "true", 1, "could damage it"),
+    ] {
+        shell.edit(key, script).assert_failure(code, cause);
+    }
+    assert_eq!(shell.output("./kv get k -w json"), before);
+    assert_eq!(shell.output("ls"), "editor\netcdctl\nkv\n");
+}
+
+#[tokio::test]
+async fn neither_side_is_lost() {
+    let shell = Shell::new(Target::nodes(1).await);
+    let put = |value: &str| format!("./kv put {AWKWARD_KEY} {value}");
+    let stored = || shell.run(&format!("./kv get --raw {AWKWARD_KEY}")).stdout;
+
+    for (meanwhile, code, cause, left) in [
+        (put("theirs"), 4, "was changed", "theirs"),
+        (format!("./kv del {AWKWARD_KEY}"), 4, "was deleted", ""),
+        ("exit 1".to_owned(), 1, "exit code 1", "old"),
+    ] {
+        shell.output(&put("old"));
+        let edited = shell.edit(AWKWARD_KEY, &format!("echo mine >\"$1\"; {meanwhile}"));
+        edited.assert_failure(code, cause);
+        assert_eq!(stored(), left.as_bytes());
+
+        shell.paste(&edited, STORE);
+        assert_eq!(stored(), b"mine");
+    }
+}

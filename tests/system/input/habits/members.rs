@@ -1,0 +1,25 @@
+//! A member's name in place of its ID.
+
+use crate::harness::{Execute, Launcher, client_command};
+
+#[tokio::test]
+async fn a_name_selects_its_member_even_if_it_is_hexadecimal() {
+    for prefix in ["node-", "db"] {
+        let cluster = Launcher::new(1).named(prefix).start().await;
+        let member = cluster
+            .client()
+            .member_list(true)
+            .await
+            .unwrap()
+            .members
+            .remove(0);
+        let run = |line: &str| client_command(&cluster.endpoints(), line).run();
+
+        let update = format!("member update {prefix}1 --peer-urls {}", member.peer_ur_ls[0]);
+        for line in [update, format!("move-leader {prefix}1")] {
+            let shown = run(&line).assert_success();
+            assert!(shown.contains(&format!("{:x}", member.id)), "{shown}");
+        }
+        run("member remove nobody").assert_failure(2, &format!("the members are {prefix}1"));
+    }
+}
