@@ -60,6 +60,8 @@ async fn names_go_through_every_host_and_node_and_are_found() {
         used.extend(confirmation(&browser, name).await);
     }
     assert_eq!(Vec::from_iter(used), ["n1", "n2", "n3", "web1", "web2"]);
+    let shows_seconds = r"return /\d:\d\d:\d\d/.test(document.querySelector('td .at').textContent)";
+    assert_eq!(browser.run(shows_seconds).await, true);
     if let Some(dir) = std::env::var_os("QUORATE_SCREENSHOTS").map(PathBuf::from) {
         browser
             .run("document.documentElement.style.overflow = 'hidden'")
