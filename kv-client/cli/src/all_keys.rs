@@ -1,15 +1,12 @@
 //! Guards the commands in which an empty key selects all keys. In `del "$UNSET" --prefix`, that is an
 //! accident.
 //!
-//! Scripts also clear a store in this way on purpose, so only a terminal is asked.
-
-use std::io::{IsTerminal, stderr, stdin};
+//! Scripts also clear a store in this way on purpose, and some of them have a terminal, as with
+//! `docker exec -t`. A question would block them, so a terminal only gets time to cancel.
 
 use kv_client::internals::ZERO;
 use kv_process::{errln, words::count};
 use kv_proto::etcdserverpb::{RequestOp, TxnResponse, request_op::Request, response_op::Response};
-
-use crate::{confirm::confirm, exit::Failure, range_warning::pause};
 
 pub(crate) fn is_all_keys(key: &[u8], range_end: &[u8]) -> bool {
     key == ZERO && range_end == ZERO
@@ -38,15 +35,6 @@ pub(crate) fn warn_of_deletion(keys: Option<usize>) {
         "warning: the key is empty, so del deletes all keys in the store{}",
         number.unwrap_or_default()
     );
-}
-
-/// Asks in a terminal. If the terminal only shows the output, leaves time for Ctrl-C instead.
-pub(crate) async fn confirm_deletion() -> Result<(), Failure> {
-    if stdin().is_terminal() && stderr().is_terminal() {
-        return confirm("Delete all keys? [y/N] ", "nothing was changed");
-    }
-    pause().await;
-    Ok(())
 }
 
 /// For the other commands. `subject` is what applies to all keys.

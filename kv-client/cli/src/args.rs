@@ -80,7 +80,7 @@ pub(crate) enum Action {
         /// Delete up to RANGE_END without the warning and the pause
         #[arg(long)]
         range: bool,
-        /// Do not ask or pause in a terminal
+        /// Do not pause in a terminal
         #[arg(long, short)]
         yes: bool,
     },

@@ -17,7 +17,7 @@ use super::{
     lines,
     output::{self, RangeView, print},
     pasteable::Pasteable,
-    range_warning::{count_keys, note_range, warn_of_range, warn_of_ranges},
+    range_warning::{count_keys, note_range, pause, warn_of_range, warn_of_ranges},
     rights::Needs,
     script, text,
     undo_hint::offer_undo,
@@ -156,7 +156,7 @@ impl Session {
             let keys = count_keys(&self.client, &request).await;
             all_keys::warn_of_deletion(keys);
             if !is_confirmed {
-                all_keys::confirm_deletion().await?;
+                pause().await;
             }
         } else if warns_of_range {
             warn_of_range(&self.client, &request, is_confirmed).await;
@@ -210,7 +210,7 @@ impl Session {
         let warns_of_all = may_delete_all && self.caller != Caller::Etcdctl;
         if warns_of_all {
             all_keys::warn_of_deletion(None);
-            all_keys::confirm_deletion().await?;
+            pause().await;
         }
 
         let needs = Needs::of(&Request::RequestTxn(script.request.clone()));

@@ -72,7 +72,7 @@ async fn other_empty_arguments_get_a_warning() {
 }
 
 #[tokio::test]
-async fn a_terminal_is_asked_and_told() {
+async fn a_terminal_gets_instructions_and_time_to_cancel() {
     let shell = Shell::new(Target::nodes(1).await);
     // util-linux's `script` runs a command in a pseudoterminal.
     let typed = |line: &str, keys: &str| {
@@ -83,13 +83,13 @@ async fn a_terminal_is_asked_and_told() {
     let shown = typed("./kv put k", "typed\n\x04");
     assert!(shown.contains("end it with Ctrl-D"), "{shown}");
 
-    for (answer, left) in [("\n", "k\ntyped\n\n"), ("y\n", "")] {
-        let shown = typed("./kv del '' --prefix", answer);
-        assert!(
-            shown.contains("(1 key)") && shown.contains("Delete all keys?"),
-            "{shown}"
-        );
-        assert_eq!(shell.output("./kv get k --prefix"), left);
+    // Nobody types anything, as in a script that was started from a terminal.
+    for (flag, pauses) in [("", true), ("--yes", false)] {
+        shell.output("./kv put k v");
+        let shown = typed(&format!("./kv del '' --prefix {flag}"), "");
+        assert!(shown.contains("(1 key)") && shown.contains(UNDO), "{shown}");
+        assert_eq!(shown.contains("press Ctrl-C to cancel"), pauses, "{shown}");
+        assert_eq!(shell.output("./kv get k --prefix"), "");
     }
 }
 
