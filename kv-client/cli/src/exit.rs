@@ -19,8 +19,7 @@ pub enum Exit {
     Usage,
     /// 3: the key of `get`, or the lease, does not exist.
     NotFound,
-    /// 4: a compare of `txn` was false, so the failure requests were run; or a conditional `put` or an
-    /// `edit` found the key changed, and wrote nothing.
+    /// 4: a compare of `txn` was false, so the failure requests were run; or a conditional `put` or an `edit` found the key changed, and wrote nothing.
     CompareFailed,
     /// 5: no endpoint reachable, or no leader. Nothing was executed.
     NoQuorum,
