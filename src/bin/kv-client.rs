@@ -28,10 +28,15 @@ fn become_quorate() -> String {
     if quorate.canonicalize().is_ok_and(|quorate| quorate == own) {
         return format!("{} is kv-client under another name", quorate.display());
     }
-    // Hints repeat the path as it was typed.
-    let called = PathBuf::from(env::args_os().next().unwrap_or_default());
+
+    // The name selects the behavior, and hints repeat the path. Any other name would select all of `quorate`.
+    let mut called = PathBuf::from(env::args_os().next().unwrap_or_default());
+    if !called.ends_with("kv-client") && !called.ends_with("etcdctl") {
+        called = own.with_file_name("kv-client");
+    }
+
     let error = Command::new(&quorate)
-        .arg0(called.with_file_name("kv-client"))
+        .arg0(called)
         .args(env::args_os().skip(1))
         .exec();
     format!("cannot run {}: {error}", quorate.display())

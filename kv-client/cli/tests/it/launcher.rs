@@ -18,6 +18,19 @@ async fn it_works_through_a_link_with_another_name() {
 }
 
 #[tokio::test]
+async fn a_link_named_etcdctl_has_the_guards_of_etcdctl() {
+    let dir = tempfile::tempdir().unwrap();
+    let link = dir.path().join("etcdctl");
+    symlink(env!("CARGO_BIN_EXE_kv-client"), &link).unwrap();
+    let endpoint = format!("--endpoints=127.0.0.1:{}", kv_process::ports::reserve(1).unwrap());
+
+    let output = output(Command::new(link).args(["put", "key", &endpoint]), "").await;
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(2), "{said}");
+    assert!(said.contains("standard input is empty"), "{said}");
+}
+
+#[tokio::test]
 async fn without_quorate_it_says_what_is_missing() {
     for (name, cause) in [
         ("kv-client", "quorate: No such file"),
