@@ -124,12 +124,12 @@ impl Session {
     }
 
     fn edit_conflict(&self, draft: &Draft, key: &Bytes, current: Option<KeyValue>) -> Failure {
-        self.offer_draft(draft, current.as_ref().unwrap_or(&absent(key)));
-
-        let (change, advice) = if current.is_some() {
+        let (change, advice) = if let Some(other) = &current {
+            // With its revision, the other version stays readable after the draft has replaced it.
+            let read = format!("get --raw --rev {}", other.mod_revision);
             errln!(
                 "to read the other version: {}",
-                self.pasteable().key_command("get --raw", key)
+                self.pasteable().key_command(&read, key)
             );
             ("changed", "merge the other version into your file, then store it")
         } else {
@@ -138,6 +138,8 @@ impl Session {
                 "storing your file creates the key again, without a lease",
             )
         };
+        self.offer_draft(draft, current.as_ref().unwrap_or(&absent(key)));
+
         Failure::new(
             Exit::CompareFailed,
             format!("key {} was {change} while you were editing it", quoted(key)),
