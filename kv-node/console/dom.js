@@ -1,6 +1,6 @@
 // Creates and updates elements. Text from the cluster is only ever set as text, never as HTML.
 
-import { withEndpoints } from "./shell.js";
+import { withConnection } from "./shell.js";
 
 const SVG = "http://www.w3.org/2000/svg";
 
@@ -137,14 +137,13 @@ export function span(ms) {
 /** `12 s ago`, `just now` */
 export const ago = (ms) => (ms < 1000 ? "just now" : `${span(ms)} ago`);
 
-/** Without `--endpoints`, commands go to this address. */
-const DEFAULT = /^(127\.0\.0\.1|localhost|\[::1\]):2379$/;
-const here = (line) => (DEFAULT.test(location.host) ? line : withEndpoints(line));
+/** The page cannot know where the user keeps the certificates. */
+const COPY_TITLE = location.protocol === "https:" ? "Copy. Add --cacert, --cert and --key if this cluster needs them." : "Copy";
 
 /** A command that does the same as a button, with a button that copies it. */
 export function command(line) {
-  const code = h("code", {}, here(line));
-  const copy = h("button", { class: "copy", type: "button", title: "Copy", onclick: copied }, "Copy");
+  const code = h("code", {}, withConnection(line));
+  const copy = h("button", { class: "copy", type: "button", title: COPY_TITLE, onclick: copied }, "Copy");
   async function copied() {
     try {
       await navigator.clipboard.writeText(code.textContent);
@@ -162,7 +161,7 @@ export function command(line) {
 /** Changes a command, but not while somebody is selecting it. */
 export function setCommand(element, line) {
   const selection = getSelection();
-  if (selection.isCollapsed || !selection.containsNode(element.firstChild, true)) say(element.firstChild, here(line));
+  if (selection.isCollapsed || !selection.containsNode(element.firstChild, true)) say(element.firstChild, withConnection(line));
 }
 
 /** A title with text below it, for a page without data. */

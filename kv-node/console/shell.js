@@ -1,6 +1,6 @@
 // Commands that people paste into a POSIX shell. crates/process/src/shell.rs does the same for the command line.
 
-import { isLoggedIn } from "./api.js";
+import { isLoggedIn, userName } from "./api.js";
 
 /** Characters that are not copied from a page as they are, or that a terminal acts on. */
 const HIDDEN = /[\p{Cc}\p{Bidi_Control}\u200b\ufeff]|[^\S ]/u;
@@ -53,7 +53,17 @@ export const curlEtcd = (method, message) => curl(`/v3/${method}`, `-d ${word(JS
 export const variable = (name, value) => `${name}=${/["$`\\!]/.test(value) || HIDDEN.test(value) ? word(value) : `"${value}"`}`;
 
 /** Something in quotes, or `quorate` at the start of a command that sends requests to the cluster. */
-const CLIENT = /'[^']*'|"[^"]*"|\\.|((?:^|&& )quorate) (?!node|recover|migrate|snapshot (?:restore|status))/g;
+const CLIENT = /'[^']*'|"[^"]*"|\\.|((?:^|&& )quorate) (?!node|recover|salvage|certs|migrate|snapshot (?:restore|status))/g;
 
-/** The same commands for the cluster that serves this page. */
-export const withEndpoints = (line) => line.replace(CLIENT, (found, start) => (start ? `${start} --endpoints ${word(location.origin)} ` : found));
+/** Without `--endpoints`, commands go to this address. */
+const DEFAULT_ORIGIN = /^http:\/\/(127\.0\.0\.1|localhost|\[::1\]):2379$/;
+
+/**
+ * The same commands for the cluster that serves this page, and for the user who has logged in.
+ * @type {(line: string) => string}
+ */
+export function withConnection(line) {
+  const endpoints = DEFAULT_ORIGIN.test(location.origin) ? "" : `--endpoints ${word(location.origin)} `;
+  const user = userName() ? `--user=${word(userName())} ` : "";
+  return line.replace(CLIENT, (found, start) => (start ? `${start} ${endpoints}${user}` : found));
+}
