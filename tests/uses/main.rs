@@ -11,7 +11,7 @@ mod harness;
 use std::path::Path;
 use std::process::Command;
 
-use harness::{Execute, Outcome, QUORATE, System, eventually};
+use harness::{DEADLINE, Execute, Launcher, Outcome, QUORATE, System, eventually, put};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kv_client_stores_a_key_and_undoes_its_deletion() {
@@ -28,7 +28,7 @@ async fn kv_client_stores_a_key_and_undoes_its_deletion() {
     assert_eq!(kv_client("get greeting"), "greeting\nhello\n");
 
     let deletion: serde_json::Value = serde_json::from_str(&kv_client("del greeting -w json")).unwrap();
-    assert_eq!(kv_client("get greeting"), "");
+    assert_eq!(kv_client("get greeting --prefix"), "");
 
     kv_client(&format!("undo {} --yes", deletion["header"]["revision"]));
     assert_eq!(kv_client("get greeting"), "greeting\nhello\n");
@@ -46,22 +46,47 @@ async fn the_form_registers_a_name_that_survives_the_leader() {
     assert_eq!(eventually("the list of names", || browser.names()).await, ["Ada"]);
 }
 
-/// The container tests scale a cluster with Compose. This one needs no Docker.
-#[test]
-fn nodes_join_and_leave_under_load() {
-    assert_chaos_passes("add-node", "added and removed again");
+/// Compose scales a cluster with these flags. The container tests run Compose itself.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_join_and_leave() {
+    let flags = ["--leave-on-terminate", "--min-voters=3"];
+    let mut cluster = Launcher::new(5).joining(3).flags(flags).prepare();
+    let client = cluster.client_of(0..3);
+    for node in &mut cluster.nodes[..3] {
+        node.start_again();
+    }
+    cluster.ready().await;
+    put(&client, "greeting", "hello").await.unwrap();
+
+    for node in &mut cluster.nodes[3..] {
+        node.start_again();
+    }
+    until_all_vote(&client, 5).await;
+    cluster.ready().await;
+    assert_eq!(cluster.keys_on(4, "greeting").await.len(), 1);
+
+    for node in &mut cluster.nodes[3..] {
+        assert!(node.terminate(DEADLINE).await.success());
+    }
+    until_all_vote(&client, 3).await;
+}
+
+async fn until_all_vote(client: &kv_client::Client, size: usize) {
+    eventually(&format!("the cluster consists of {size} voters"), || async {
+        let list = client
+            .member_list(true)
+            .await
+            .map_err(|error| error.to_string())?;
+        let is_complete = list.members.len() == size && list.members.iter().all(|member| !member.is_learner);
+        is_complete.then_some(()).ok_or(format!("{list:?}"))
+    })
+    .await;
 }
 
 #[test]
 fn a_chaos_script_kills_the_leader_under_load() {
-    assert_chaos_passes("kill-leader", "(leader) killed");
-}
-
-fn assert_chaos_passes(script: &str, event: &str) {
     let dir = tempfile::tempdir().unwrap();
-    let script = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("scripts/chaos")
-        .join(script);
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/chaos/kill-leader");
 
     let output = Command::new(script)
         .args(["--rounds", "1", "--seed", "7", "--allow-ram"])
@@ -70,7 +95,7 @@ fn assert_chaos_passes(script: &str, event: &str) {
         .run()
         .assert_success();
     assert!(
-        output.contains(event) && output.contains("\nPASSED: "),
+        output.contains("(leader) killed") && output.contains("\nPASSED: "),
         "{output}"
     );
 }
