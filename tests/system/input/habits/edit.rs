@@ -74,5 +74,8 @@ async fn neither_side_is_lost() {
 
         shell.paste(&edited, STORE);
         assert_eq!(stored(), b"mine");
+        if left == "theirs" {
+            assert_eq!(shell.paste(&edited, "to read the other version: "), left);
+        }
     }
 }
