@@ -70,6 +70,7 @@ fn web(ports: Ports, index: u16, dir: &Path) -> Process {
             ("--listen", format!("127.0.0.1:{}", ports.web(index))),
             ("--endpoints", url(ports.kv())),
             ("--host-name", name.clone()),
+            ("--console", format!("{}/console/", url(ports.kv()))),
             ("--advertise", url(ports.web(index))),
         ],
     );
