@@ -70,7 +70,7 @@ fn global_options(program: &Command) -> String {
             .clone()
             .hide_short_help(false)
             .hide_env(true)
-            .hide_possible_values(true)
+            .hide_possible_values(option.get_action().takes_values())
     };
     let section = Command::new("section")
         .args(program.get_arguments().map(row))
