@@ -9,7 +9,7 @@ use std::process::Command;
 /// A file that is already there may be stale, so cargo is asked to build it. That is not necessary under
 /// `scripts/test`, which has just built the whole workspace.
 pub(crate) fn beside(program: &Path, name: &str) -> PathBuf {
-    if env::var_os("QUORATE_PROGRAMS_BUILT").is_none() {
+    if env::var_os("TEST_PROGRAMS_BUILT").is_none() {
         build(name, program.parent().expect("a program is in a directory"));
     }
     program.with_file_name(name)
