@@ -18,9 +18,9 @@ const PAGE_REVISIONS: usize = 1000;
 /// What another client did during a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Disturbance {
-    /// It changed keys of the round at this revision.
+    /// Another client changed keys of the round at this revision.
     Change(i64),
-    /// It compacted up to this revision, which erased authors, and events that watches may have needed.
+    /// A compaction up to this revision erased authors, and events that watches may have needed.
     Compaction(i64),
 }
 
