@@ -76,6 +76,8 @@ auth:
     enableAuthentication: false
     # Default: ca.crt.
     caFilename: ""
+    # The revocation lists that nodes and balancers apply to their clients.
+    crlFilename: ""
     # The CA with which balancers, web apps and backups verify the nodes. Default: caFilename.
     serverCaFilename: ""
     # The certificate that they present, which must have no common name. Without balancers, the default is the nodes' own.

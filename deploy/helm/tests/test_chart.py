@@ -31,6 +31,7 @@ class Values(unittest.TestCase):
             "auth.rbac.create=false,auth.rbac.rootPassword=x": "would protect nothing",
             "auth.rbac.create=false,auth.rbac.allowNoneAuthentication=false": "needs auth.rbac.create",
             "auth.client.enableAuthentication=true": "auth.client.secureTransport: it is false",
+            "auth.client.crlFilename=crl": "clients present no certificates",
             "auth.peer.secureTransport=true": "auth.peer.existingSecret:",
             "extraEnvVars[0].name=ETCD_DATA_DIR": "ETCD_DATA_DIR conflicts",
             "extraEnvVars[1].name=ETCD_ROOT_PASSWORD": "ETCD_ROOT_PASSWORD conflicts",
@@ -55,6 +56,14 @@ class Values(unittest.TestCase):
         rules = (ROOT / "deploy/observe/rules.yml").read_text()
         self.assertEqual(rendered.count("- alert:"), rules.count("- alert:"))
         self.assertEqual(rendered.count('cluster="default/quorate"'), len(re.findall(r'job="|cluster:\w+:\w+ ', rules)))
+
+    def test_nodes_and_balancers_get_the_revocation_list(self) -> None:
+        tls = "secureTransport=true existingSecret=tls caFilename=ca clientCertFilename=cert clientKeyFilename=key crlFilename=crl"
+        rendered = install(",".join(["balancer.enabled=true", *(f"auth.client.{value}" for value in tls.split())])).stdout
+        for kind in ("StatefulSet", "Deployment"):
+            manifest = next(part for part in rendered.split("\n---\n") if f"\nkind: {kind}" in part)
+            self.assertIn("QUORATE_CLIENT_CRL_FILE, value: /certs/client/client-crl.pem", manifest)
+            self.assertIn('{key: "crl", path: client-crl.pem}', manifest)
 
     def test_an_alert_covers_the_backup_job(self) -> None:
         rendered = install("disasterRecovery.enabled=true,metrics.prometheusRule.enabled=true").stdout

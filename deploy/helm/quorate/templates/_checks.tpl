@@ -56,6 +56,9 @@ auth.{{ $kind }}.secureTransport: it is false, so the other settings for TLS wou
 auth.{{ $kind }}.useAutoTLS: self-signed certificates exclude enableAuthentication, existingSecret and caFilename.
 {{- end }}
 {{- end }}
+{{- if and $auth.client.crlFilename (not (include "quorate.verifiesClients" .)) }}
+auth.client.crlFilename: clients present no certificates, so none would be rejected. Set auth.client.enableAuthentication.
+{{- end }}
 {{- if and ($auth.tls).enabled (not $auth.client.secureTransport) }}
 auth.tls.enabled: APISIX would use TLS, and the nodes would not. Set auth.client.secureTransport.
 {{- end }}

@@ -54,6 +54,9 @@ that of the release may not exist yet. The service is older than any account, bu
 - {name: QUORATE_KEY_FILE, value: /certs/client/server-key.pem}
 {{- if include "quorate.verifiesClients" . }}
 - {name: QUORATE_TRUSTED_CA_FILE, value: /certs/client/client-ca.pem}
+{{- if .Values.auth.client.crlFilename }}
+- {name: QUORATE_CLIENT_CRL_FILE, value: /certs/client/client-crl.pem}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}
@@ -90,6 +93,9 @@ that of the release may not exist yet. The service is older than any account, bu
       {{- if index . 1 }}
       - {key: {{ quote $tls.certFilename }}, path: server.pem}
       - {key: {{ quote $tls.certKeyFilename }}, path: server-key.pem}
+      {{- with $tls.crlFilename }}
+      - {key: {{ quote . }}, path: client-crl.pem}
+      {{- end }}
       {{- end }}
       {{- if include "quorate.verifiesClients" $root }}
       - {key: {{ quote $ca }}, path: client-ca.pem}
