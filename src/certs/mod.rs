@@ -4,6 +4,7 @@
 //! are reused, renewed certificates keep their hosts, and keys are never readable by other users.
 
 mod pkcs12;
+mod scope;
 mod staged;
 
 use std::collections::BTreeSet;
@@ -21,6 +22,7 @@ use rcgen::{
 };
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
+use self::scope::Scope;
 use self::staged::Staged;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -73,7 +75,8 @@ pub(crate) struct Args {
     /// *.example.com are allowed
     #[arg(long, value_name = "HOST,…", value_delimiter = ',', value_parser = host)]
     host: Vec<String>,
-    /// Additional users who log in with a certificate, as root does
+    /// Users who log in with a certificate, as root does. Other existing certificates are kept, unless --host is also given
+    /// and all these users exist
     #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = user)]
     user: Vec<String>,
 }
@@ -81,14 +84,15 @@ pub(crate) struct Args {
 /// Creates the certificates and prints how to use them.
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let certs = Certs::make(&args.dir, &args.host, &args.user)?;
+    let summary = certs.summary()?;
     let command = |program: &str, flags| {
         let words = std::iter::once(program.to_owned()).chain(certs.flags(flags));
         wrapped(&words.collect::<Vec<_>>())
     };
     let (bundle, password) = bundle_files(&certs.dir, "user-root");
     outln!(
-        "{} contains certificates valid until {} for {}.\n\
-         Run this again to renew them; --host and --user add more. The CAs are kept.\n\n\
+        "{summary}\n\
+         To renew all certificates, run this again without --user. --host and --user add more. The CAs are kept.\n\n\
          Each node, with https:// in its URLs:\n\n{}\n\n\
          A balancer, with https:// in --seed:\n\n{}\n\n\
          A web app, with https:// in --endpoints:\n\n{}\n\n\
@@ -96,9 +100,6 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
          For the console, import {} into a browser. Its password is in {}.\n\n\
          Copy to each machine only the files that its command names. Keep client-ca-key.pem and peer-ca-key.pem here: they can\n\
          issue certificates with full access.",
-        certs.dir.display(),
-        certs.end,
-        certs.hosts.join(", "),
         command("quorate node", NODE),
         command("quorate balancer", BALANCER),
         command("quorate web", WEB),
@@ -158,46 +159,95 @@ fn user(text: &str) -> Result<String, String> {
 pub(crate) struct Certs {
     dir: PathBuf,
     hosts: Vec<String>,
-    /// The last day on which they are valid.
-    end: String,
+    /// The names of the certificates that were issued, and of those that were left unchanged.
+    issued: Vec<String>,
+    kept: Vec<String>,
 }
 
 impl Certs {
-    /// Issues all certificates, for these hosts and users and those of the previous certificates. Creates the CAs if
-    /// there are none.
+    /// Issues certificates for these hosts and users, and renews the existing ones that are in the
+    /// [`Scope`] of the request. Creates the CAs if there are none.
     ///
     /// # Errors
     /// If an existing CA cannot be used, or a file cannot be written.
     pub(crate) fn make(dir: &Path, hosts: &[String], users: &[String]) -> anyhow::Result<Certs> {
         private::create_dir(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        let has_cas = files(dir, "client-ca").0.exists() && files(dir, "peer-ca").0.exists();
         let clients = Authority::open(dir, "client-ca")?;
         let peers = Authority::open(dir, "peer-ca")?;
-        let mut all: Vec<String> = LOCAL_HOSTS.map(str::to_owned).into();
-        for host in hosts_of(&dir.join("server.pem"))?.iter().chain(hosts) {
-            if !all.contains(host) {
-                all.push(host.clone());
+
+        let known_hosts = hosts_of(&dir.join("server.pem"))?;
+        let known_users = users_of(dir)?;
+        let scope = if has_cas {
+            Scope::new(hosts, users, &known_hosts, &known_users)
+        } else {
+            Scope::All
+        };
+        let hosts = all_hosts(&known_hosts, hosts);
+        let users = all_users(&known_users, users)?;
+
+        let mut leaves = vec![
+            // The server certificate is also a client certificate, because etcd's servers connect to themselves.
+            (&clients, "server".to_owned(), None, hosts.as_slice()),
+            (&peers, "peer".to_owned(), None, hosts.as_slice()),
+            // Without a name, so that a server that presents it on behalf of its clients is not taken for a user.
+            (&clients, "client".to_owned(), None, &[]),
+        ];
+        for user in &users {
+            leaves.push((&clients, format!("user-{user}"), Some(user.as_str()), &[]));
+        }
+
+        let mut staged = Staged::default();
+        let (mut issued, mut kept) = (Vec::new(), Vec::new());
+        for (authority, name, user, hosts) in leaves {
+            if scope.includes(user, hosts) || !files(dir, &name).0.exists() {
+                authority.issue(&mut staged, &name, user, hosts)?;
+                issued.push(name);
+            } else {
+                kept.push(name);
             }
         }
-        let mut staged = Staged::default();
-        // The server certificate is also a client certificate, because etcd's servers connect to themselves.
-        let end = clients.issue(&mut staged, "server", None, &all)?;
-        peers.issue(&mut staged, "peer", None, &all)?;
-        // Without a name, so that a server that presents it on behalf of its clients is not taken for a user.
-        clients.issue(&mut staged, "client", None, &[])?;
-        let root = ["root".to_owned()];
-        let users = users_of(dir)?
-            .into_iter()
-            .chain(root)
-            .chain(users.iter().cloned());
-        for user in users.collect::<BTreeSet<String>>() {
-            clients.issue(&mut staged, &format!("user-{user}"), Some(&user), &[])?;
-        }
         staged.commit()?;
+
         Ok(Certs {
             dir: dir.to_owned(),
-            hosts: all,
-            end,
+            hosts,
+            issued,
+            kept,
         })
+    }
+
+    /// Says which certificates are new, and when a renewal is due.
+    fn summary(&self) -> anyhow::Result<String> {
+        let dir = self.dir.display();
+        let end = self.last_valid_day(&self.issued)?;
+        if self.kept.is_empty() {
+            return Ok(format!(
+                "{dir} contains certificates valid until {end} for {}.",
+                self.hosts.join(", ")
+            ));
+        }
+
+        Ok(format!(
+            "{dir} contains new certificates valid until {end}: {}.pem.\n\
+             The others were not renewed. The first of them expires on {}.",
+            self.issued.join(".pem, "),
+            self.last_valid_day(&self.kept)?
+        ))
+    }
+
+    /// The last day on which all these certificates are valid.
+    fn last_valid_day(&self, names: &[String]) -> anyhow::Result<String> {
+        let mut ends = Vec::new();
+        for name in names {
+            let (path, _) = files(&self.dir, name);
+            ends.push(inspect(&path, |certificate| {
+                Ok(certificate.validity().not_after)
+            })?);
+        }
+
+        let first = ends.into_iter().min().context("there are no certificates")?;
+        Ok(first.to_datetime().date().to_string())
     }
 
     fn flags(&self, flags: Flags) -> impl Iterator<Item = String> {
@@ -301,14 +351,14 @@ impl Authority {
         staged.commit()
     }
 
-    /// Issues a certificate to hosts, or to a user, who also gets it for a browser. Returns the last day on which it is valid.
+    /// Issues a certificate to hosts, or to a user, who also gets it for a browser.
     fn issue(
         &self,
         staged: &mut Staged,
         name: &str,
         user: Option<&str>,
         hosts: &[String],
-    ) -> anyhow::Result<String> {
+    ) -> anyhow::Result<()> {
         let key = KeyPair::generate()?;
         let mut params = params(user, self.end.min(SystemTime::now() + DAY * CERTIFICATE_DAYS));
         params.subject_alt_names = CertificateParams::new(hosts)?.subject_alt_names;
@@ -334,7 +384,7 @@ impl Authority {
             // Not printed, because the output ends up in logs.
             staged.write(&password, bundle.password + "\n", 0o600)?;
         }
-        Ok(params.not_after.date().to_string())
+        Ok(())
     }
 }
 
@@ -377,6 +427,30 @@ fn write_pair(
     let (cert, own_key) = files(dir, name);
     staged.write(&own_key, key.serialize_pem(), 0o600)?;
     staged.write(&cert, certificate.pem(), 0o644)
+}
+
+fn all_hosts(known: &[String], requested: &[String]) -> Vec<String> {
+    let mut all: Vec<String> = LOCAL_HOSTS.map(str::to_owned).into();
+    for host in known.iter().chain(requested) {
+        if !all.contains(host) {
+            all.push(host.clone());
+        }
+    }
+    all
+}
+
+/// Fails if the certificate of one user would have the same file name as the key of another.
+fn all_users(known: &[String], requested: &[String]) -> anyhow::Result<BTreeSet<String>> {
+    let mut all: BTreeSet<String> = known.iter().chain(requested).cloned().collect();
+    all.insert("root".to_owned());
+
+    for user in &all {
+        ensure!(
+            !all.contains(&format!("{user}-key")),
+            "the users {user} and {user}-key would share the file user-{user}-key.pem: choose another name"
+        );
+    }
+    Ok(all)
 }
 
 /// The hosts of a certificate, or none if the file does not exist.
@@ -472,6 +546,68 @@ mod tests {
         Certs::make(dir.path(), &[], &[]).unwrap();
         assert_ne!(fs::read(&cert).unwrap(), first);
         assert_eq!(users_of(dir.path()).unwrap().len(), 2, "alice and root");
+    }
+
+    fn words(text: &str) -> Vec<String> {
+        text.split_whitespace().map(str::to_owned).collect()
+    }
+
+    /// Runs the command, and returns the certificates of which it has replaced any file.
+    fn replaced_by(dir: &Path, hosts: &str, users: &str) -> Vec<String> {
+        let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+        let before: Vec<_> = paths.map(|path| (fs::read(&path).unwrap(), path)).collect();
+        Certs::make(dir, &words(hosts), &words(users)).unwrap();
+
+        let mut names = BTreeSet::new();
+        for (contents, path) in before {
+            if fs::read(&path).unwrap() != contents {
+                names.insert(path.file_stem().unwrap().to_string_lossy().replace("-key", ""));
+            }
+        }
+        names.into_iter().collect()
+    }
+
+    #[test]
+    fn a_certificate_for_a_user_replaces_no_other_files() {
+        const ALL: &str = "client peer server user-alice user-root";
+        for (hosts, users, expected) in [
+            ("", "bob", ""),
+            ("", "alice", "user-alice"),
+            ("a", "bob", ""),
+            ("b", "bob", "peer server"),
+            ("a", "alice", ALL),
+            ("a", "", ALL),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            Certs::make(dir.path(), &words("a"), &words("alice")).unwrap();
+
+            assert_eq!(
+                replaced_by(dir.path(), hosts, users),
+                words(expected),
+                "{hosts:?} {users:?}"
+            );
+            assert_eq!(dir.path().join("user-bob.p12").exists(), users == "bob");
+        }
+    }
+
+    #[test]
+    fn a_new_ca_renews_all_certificates() {
+        let dir = tempfile::tempdir().unwrap();
+        Certs::make(dir.path(), &[], &[]).unwrap();
+        for name in ["client-ca.pem", "client-ca-key.pem"] {
+            fs::remove_file(dir.path().join(name)).unwrap();
+        }
+
+        assert_eq!(
+            replaced_by(dir.path(), "", "bob"),
+            words("client peer server user-root")
+        );
+    }
+
+    #[test]
+    fn a_user_cannot_be_named_after_the_key_of_another() {
+        let error = all_users(&[], &words("root-key")).unwrap_err();
+        assert!(error.to_string().contains("user-root-key.pem"), "{error}");
     }
 
     #[test]
