@@ -9,6 +9,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use crate::{
     Allowed, Flags, HANDSHAKE_TIMEOUT, TlsError,
     error::{explain, is_tls, of_issuer},
+    expiry_log::ExpiryLog,
     files,
     reload::Reloading,
     trust::{ServerVerifier, Trusted, UNKNOWN_ISSUER},
@@ -46,6 +47,12 @@ struct Configs {
     http2: Arc<ClientConfig>,
     http1: Arc<ClientConfig>,
     validities: Vec<Validity>,
+}
+
+impl AsRef<[Validity]> for Configs {
+    fn as_ref(&self) -> &[Validity] {
+        &self.validities
+    }
 }
 
 impl ClientFiles {
@@ -95,14 +102,18 @@ impl ClientFiles {
 #[must_use]
 pub fn client_files(tls: &ClientTls) -> InUse {
     InUse {
-        validities: tls.0.current().validities.clone(),
-        failure: tls.0.failure(),
+        validities: tls.files.current().validities.clone(),
+        failure: tls.files.failure(),
     }
 }
 
-/// Opens TLS connections.
+/// Opens TLS connections. From the first one on, it logs a daily warning while its certificate or
+/// its CAs are close to their expiry.
 #[derive(Clone)]
-pub struct ClientTls(Arc<Reloading<Configs>>);
+pub struct ClientTls {
+    files: Arc<Reloading<Configs>>,
+    expiry_log: ExpiryLog,
+}
 
 impl std::fmt::Debug for ClientTls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -132,9 +143,10 @@ impl ClientTls {
         let revoked = files.allowed.revoked.as_ref().map(|file| &file.path);
         let paths = [&files.ca, &files.cert, &files.key].map(Option::as_ref);
         let paths = paths.into_iter().chain([revoked]).flatten().cloned().collect();
-        Ok(ClientTls(Arc::new(Reloading::new(paths, move || {
-            files.load(is_for_proxy)
-        })?)))
+        Ok(ClientTls {
+            files: Arc::new(Reloading::new(paths, move || files.load(is_for_proxy))?),
+            expiry_log: ExpiryLog::default(),
+        })
     }
 
     /// Performs the handshake with the server `host` (a name, or an address without brackets), within
@@ -157,7 +169,9 @@ impl ClientTls {
                 format!("{host:?} is not a host name"),
             )
         })?;
-        let configs = self.0.current();
+        self.expiry_log.start(&self.files);
+
+        let configs = self.files.current();
         let config = match alpn {
             Alpn::Http2 => &configs.http2,
             Alpn::Http1 => &configs.http1,

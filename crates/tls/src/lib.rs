@@ -12,6 +12,8 @@ mod connector;
 mod corked;
 mod der;
 mod error;
+mod expiring_clients;
+mod expiry_log;
 mod files;
 mod heard;
 mod identity;
@@ -47,13 +49,13 @@ pub use trust::Allowed;
 #[doc(hidden)]
 pub use trust::fuzz;
 
-/// For the diagnosis of a node. Not a stable API.
+/// For the diagnosis of nodes and balancers. Not a stable API.
 #[doc(hidden)]
 pub mod internals {
     pub use crate::{
         client::client_files,
         error::{FROM_CLIENT_CA, FROM_PEER_CA},
-        server::server_files,
-        validity::{InUse, Validity},
+        server::{client_expiry, log_server_expiry, server_files},
+        validity::{DateProblem, InUse, Validity, unix_now_s},
     };
 }

@@ -4,7 +4,7 @@ use std::{
     os::unix::fs::MetadataExt,
     path::PathBuf,
     sync::Arc,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use arc_swap::ArcSwap;
@@ -12,16 +12,28 @@ use parking_lot::Mutex;
 
 use crate::TlsError;
 
-/// Minimum interval between checks of the files. They are only checked when a connection is made.
+/// Minimum interval between checks of the files. They are only checked when the value is used.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Identifies a version of a file: inode, modification time in seconds and nanoseconds, length. Replacing a
-/// symbolic link, as Kubernetes does, changes the inode.
-type Stamp = Option<(u64, i64, i64, u64)>;
+/// Identifies a version of a file.
+#[derive(Debug, PartialEq, Eq)]
+struct Stamp {
+    /// Changes when a symbolic link is replaced, as Kubernetes does.
+    inode: u64,
+    modified: Option<SystemTime>,
+    length: u64,
+    /// The owner, group and mode. A file that was unreadable is loaded once they are corrected.
+    access: [u32; 3],
+}
 
-fn stamp(path: &PathBuf) -> Stamp {
+fn stamp(path: &PathBuf) -> Option<Stamp> {
     let meta = std::fs::metadata(path).ok()?;
-    Some((meta.ino(), meta.mtime(), meta.mtime_nsec(), meta.len()))
+    Some(Stamp {
+        inode: meta.ino(),
+        modified: meta.modified().ok(),
+        length: meta.len(),
+        access: [meta.uid(), meta.gid(), meta.mode()],
+    })
 }
 
 type Load<T> = Box<dyn Fn() -> Result<T, TlsError> + Send + Sync>;
@@ -31,7 +43,7 @@ pub(crate) struct Reloading<T> {
     paths: Vec<PathBuf>,
     load: Load<T>,
     current: ArcSwap<T>,
-    last_check: Mutex<(Instant, Vec<Stamp>)>,
+    last_check: Mutex<(Instant, Vec<Option<Stamp>>)>,
     failure: Mutex<Option<String>>,
 }
 
@@ -62,7 +74,7 @@ impl<T> Reloading<T> {
             && last_check.0.elapsed() >= CHECK_INTERVAL
         {
             last_check.0 = Instant::now();
-            let stamps: Vec<Stamp> = self.paths.iter().map(stamp).collect();
+            let stamps: Vec<Option<Stamp>> = self.paths.iter().map(stamp).collect();
             if stamps != last_check.1 {
                 // Stored even if loading fails. So a half-finished renewal is logged once, and the next check
                 // notices when it is complete.
@@ -71,6 +83,10 @@ impl<T> Reloading<T> {
             }
         }
         self.current.load_full()
+    }
+
+    pub(crate) fn paths(&self) -> &[PathBuf] {
+        &self.paths
     }
 
     /// Why the files could not be used when they last changed.
@@ -88,5 +104,22 @@ impl<T> Reloading<T> {
             }
             Err(error) => tracing::warn!(%error, "cannot use the changed certificates; keeping the old ones"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, os::unix::fs::PermissionsExt};
+
+    use super::*;
+
+    #[test]
+    fn corrected_permissions_count_as_a_change() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let path = file.path().to_owned();
+        let before = stamp(&path);
+
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
+        assert_ne!(stamp(&path), before);
     }
 }

@@ -21,7 +21,7 @@ pub struct RevocationFile {
 
 impl RevocationFile {
     /// Reads the lists. Each must be signed by one of the trusted certificates: a list of another CA would have no
-    /// effect, and one with a wrong signature would lock out everybody.
+    /// effect, and one with a wrong signature may be forged.
     pub(crate) fn read(
         &self,
         trusted: &[CertificateDer<'_>],

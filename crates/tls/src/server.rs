@@ -2,7 +2,7 @@
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
-use rustls::{ServerConfig, sign::SingleCertAndKey};
+use rustls::{ServerConfig, server::NoServerSessionStorage, sign::SingleCertAndKey};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -12,10 +12,12 @@ use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use crate::{
     Allowed, Flags, PeerCertificate, Protocols, TlsError,
     error::explain,
+    expiring_clients::ExpiringClients,
+    expiry_log::ExpiryLog,
     files,
     reload::Reloading,
     trust::{self, ClientVerifier, Trusted},
-    validity::{InUse, Validity},
+    validity::{InUse, Validity, unix_now_s},
 };
 
 /// How long a client has to read why its handshake failed.
@@ -119,6 +121,12 @@ impl ServerFiles {
         };
         let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(pair)));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        if self.trusted_ca.is_some() {
+            // rustls does not verify the certificate of a resumed session. A client that kept
+            // resuming would be accepted long after its certificate has expired.
+            config.session_storage = Arc::new(NoServerSessionStorage {});
+        }
+
         Ok(Loaded {
             config: Arc::new(config),
             validities,
@@ -131,18 +139,41 @@ struct Loaded {
     validities: Vec<Validity>,
 }
 
+impl AsRef<[Validity]> for Loaded {
+    fn as_ref(&self) -> &[Validity] {
+        &self.validities
+    }
+}
+
 /// The files that a server uses now.
 #[must_use]
 pub fn server_files(tls: &ServerTls) -> InUse {
     InUse {
-        validities: tls.0.current().validities.clone(),
-        failure: tls.0.failure(),
+        validities: tls.files.current().validities.clone(),
+        failure: tls.files.failure(),
     }
+}
+
+/// The next expiry among the certificates of recent clients that are overdue for renewal, in
+/// seconds since 1970.
+#[must_use]
+pub fn client_expiry(tls: &ServerTls) -> Option<i64> {
+    tls.expiring_clients.next_expiry(unix_now_s())
+}
+
+/// Logs warnings about the dates of the server's certificate and CAs, until `tls` and its clones
+/// are dropped. Must be called on a Tokio runtime.
+pub fn log_server_expiry(tls: &ServerTls) {
+    tls.expiry_log.start(&tls.files);
 }
 
 /// Accepts TLS connections.
 #[derive(Clone)]
-pub struct ServerTls(Arc<Reloading<Loaded>>);
+pub struct ServerTls {
+    files: Arc<Reloading<Loaded>>,
+    expiry_log: ExpiryLog,
+    expiring_clients: Arc<ExpiringClients>,
+}
 
 impl std::fmt::Debug for ServerTls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -164,7 +195,11 @@ impl ServerTls {
             revoked,
         ];
         let paths = paths.into_iter().flatten().cloned().collect();
-        Ok(ServerTls(Arc::new(Reloading::new(paths, move || files.load())?)))
+        Ok(ServerTls {
+            files: Arc::new(Reloading::new(paths, move || files.load())?),
+            expiry_log: ExpiryLog::default(),
+            expiring_clients: Arc::default(),
+        })
     }
 
     /// Performs the handshake, within [`HANDSHAKE_TIMEOUT`]. Also returns the identity of the client, if
@@ -180,7 +215,7 @@ impl ServerTls {
             if !begins_tls(&stream).await? {
                 return Err(turn_away(stream).await);
             }
-            let acceptor = TlsAcceptor::from(self.0.current().config.clone());
+            let acceptor = TlsAcceptor::from(self.files.current().config.clone());
             match acceptor.accept(stream).into_fallible().await {
                 Ok(stream) => Ok(stream),
                 Err((error, stream)) => {
@@ -198,7 +233,14 @@ impl ServerTls {
                 ));
             }
         };
-        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+
+        let (socket, session) = stream.get_ref();
+        let certificate = session.peer_certificates().and_then(<[_]>::first);
+        if let (Some(certificate), Ok(address)) = (certificate, socket.peer_addr()) {
+            self.expiring_clients
+                .observe(certificate, address.ip(), unix_now_s());
+        }
+
         let peer = certificate.map(PeerCertificate::of);
         Ok((stream, peer))
     }

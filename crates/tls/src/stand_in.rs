@@ -9,7 +9,7 @@
 //! | `anyExtendedKeyUsage` | without extended key usage, which also allows every use |
 //! | critical `certificatePolicies` | without them: no particular policy is required, so each will do |
 //!
-//! All other bytes are copied, so webpki still checks the chain, times, names, usage, name constraints and revocation. Nobody has
+//! All other bytes are copied, so webpki still checks the chain, times, names, usage and name constraints. Nobody has
 //! signed a stand-in. When webpki asks whether a signature is valid for one, [`OfOriginals`] answers whether it is valid for the
 //! certificate that it was made from. A stand-in is therefore only accepted if its issuer has signed a certificate with the same
 //! meaning, and it is never a CA unless that certificate is.

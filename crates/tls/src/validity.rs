@@ -1,7 +1,58 @@
 //! How long the certificates that are in use remain valid.
 
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
+
+pub(crate) const DAY_S: i64 = 24 * 60 * 60;
+/// The least notice that a program gives before one of its own certificates expires.
+const NOTICE_S_MIN: i64 = DAY_S;
+const NOTICE_S_MAX: i64 = 30 * DAY_S;
+
+/// The time against which handshakes check certificates, in seconds since 1970.
+#[must_use]
+pub fn unix_now_s() -> i64 {
+    i64::try_from(UnixTime::now().as_secs()).unwrap_or(i64::MAX)
+}
+
+/// How long before its expiry a certificate is overdue for renewal. Tools such as cert-manager
+/// renew it before the last quarter of its life.
+pub(crate) fn notice_s(not_before: i64, not_after: i64) -> i64 {
+    (not_after.saturating_sub(not_before) / 4).min(NOTICE_S_MAX)
+}
+
+/// Why the dates of a certificate need attention.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DateProblem {
+    /// Its validity has ended.
+    Expired,
+    /// Its validity has not begun.
+    NotYetValid,
+    /// It is valid, but overdue for renewal.
+    Expiring,
+}
+
+impl DateProblem {
+    /// The problem at `now_s`, and the seconds between then and the date in question.
+    #[must_use]
+    pub fn find(not_before: i64, not_after: i64, now_s: i64) -> Option<(DateProblem, u64)> {
+        let notice_s = notice_s(not_before, not_after).max(NOTICE_S_MIN);
+        match not_after.saturating_sub(now_s) {
+            ..0 => Some((DateProblem::Expired, now_s.abs_diff(not_after))),
+            _ if now_s < not_before => Some((DateProblem::NotYetValid, now_s.abs_diff(not_before))),
+            left_s => (left_s <= notice_s).then_some((DateProblem::Expiring, left_s.unsigned_abs())),
+        }
+    }
+
+    /// A phrase such as "expires in 3 days", for a `duration` such as "3 days".
+    #[must_use]
+    pub fn describe(self, duration: &str) -> String {
+        match self {
+            DateProblem::Expired => format!("expired {duration} ago"),
+            DateProblem::NotYetValid => format!("becomes valid only in {duration}"),
+            DateProblem::Expiring => format!("expires in {duration}"),
+        }
+    }
+}
 
 /// The period in which the file of a flag is of use, in seconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

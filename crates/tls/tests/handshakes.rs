@@ -11,7 +11,7 @@ use kv_tls::{
     testing::{Authority, Pair, Wanted, self_signed},
 };
 use rustls::{
-    ClientConfig, RootCertStore, ServerConfig,
+    ClientConfig, HandshakeKind, RootCertStore, ServerConfig,
     crypto::aws_lc_rs::default_provider,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     sign::{CertifiedKey, SingleCertAndKey},
@@ -595,6 +595,48 @@ async fn revoked_certificates_are_rejected() {
     ] {
         let error = ServerTls::load(files(list)).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_revocation_list_does_not_lock_out_another_ca_of_the_same_name() {
+    let (old, new) = (world(), world());
+    let trusted = old.dir.path().join("both.pem");
+    let texts = [&old, &new].map(|world| std::fs::read(world.ca.cert()).unwrap());
+    std::fs::write(&trusted, texts.concat()).unwrap();
+
+    let lost = old.ca.issue("lost", Wanted::default());
+    let mut files = server_files(&old.server, Some(trusted));
+    files.allowed.revoked = Some(RevocationFile {
+        flag: "--client-crl-file",
+        path: old.ca.revoke(&[&lost]),
+    });
+    let tls = ServerTls::load(files).unwrap();
+
+    for (client, expected) in [(&old.server, "hello"), (&new.server, "hello"), (&lost, "revoked")] {
+        let (address, _accepted) = server(tls.clone()).await;
+        let (Ok(text) | Err(text)) = greeting(&address, client_files(&old.ca, Some(client))).await;
+        assert!(text.contains(expected), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn sessions_are_resumed_only_without_client_certificates() {
+    let world = world();
+    for (trusted, second) in [
+        (None, HandshakeKind::Resumed),
+        (Some(world.ca.cert()), HandshakeKind::Full),
+    ] {
+        let tls = ServerTls::load(server_files(&world.server, trusted)).unwrap();
+        let client = ClientTls::load(client_files(&world.ca, Some(&world.server))).unwrap();
+
+        for expected in [HandshakeKind::Full, second] {
+            let (address, _accepted) = server(tls.clone()).await;
+            let socket = TcpStream::connect(address).await.unwrap();
+            let mut stream = client.connect(socket, "localhost", Alpn::Http1).await.unwrap();
+            stream.read_to_end(&mut Vec::new()).await.unwrap();
+            assert_eq!(stream.get_ref().1.handshake_kind(), Some(expected));
+        }
     }
 }
 

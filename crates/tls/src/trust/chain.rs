@@ -6,10 +6,7 @@ use rustls::{
     CertificateError, Error, OtherError,
     pki_types::{CertificateDer, SignatureVerificationAlgorithm, TrustAnchor, UnixTime},
 };
-use webpki::{
-    Cert, CertRevocationList, EndEntityCert, KeyUsage, RevocationOptionsBuilder, UnknownStatusPolicy,
-    VerifiedPath,
-};
+use webpki::{Cert, CertRevocationList, EndEntityCert, KeyUsage, VerifiedPath};
 
 use crate::stand_in::{OfOriginals, StandIn};
 
@@ -48,13 +45,9 @@ impl Chain<'_> {
             algorithms.iter().map(|a| a as _).collect();
         let intermediates: Vec<_> = issuers.iter().map(|issuer| issuer.certificate.clone()).collect();
 
-        let lists: Vec<_> = lists.iter().collect();
-        let revocation = RevocationOptionsBuilder::new(&lists).ok();
-        let revocation =
-            revocation.map(|options| options.with_status_policy(UnknownStatusPolicy::Allow).build());
         let unlisted = |path: &VerifiedPath<'_>| {
             let mut all = path.intermediate_certificates().chain([&**path.end_entity()]);
-            all.try_for_each(|certificate| check_unlisted(certificate, &lists))
+            all.try_for_each(|certificate| check_unlisted(certificate, lists))
         };
         EndEntityCert::try_from(&leaf.certificate)?
             .verify_for_usage(
@@ -63,16 +56,19 @@ impl Chain<'_> {
                 &intermediates,
                 now,
                 usage,
-                revocation,
+                None,
                 Some(&unlisted),
             )
             .map(drop)
     }
 }
 
-/// Looks for a certificate in all lists of its issuer. webpki only reads the first one that applies, and a list of revoked CAs does not
-/// apply to a CA that presents its certificate as its own.
-fn check_unlisted(certificate: &Cert<'_>, lists: &[&CertRevocationList<'_>]) -> Result<(), webpki::Error> {
+/// Looks for a certificate in all lists with its issuer's name. Their signatures were verified when
+/// they were loaded.
+///
+/// webpki's own check reads only the first such list. While a CA is being replaced by one of the
+/// same name, it would reject every certificate of the CA that has not signed that list.
+fn check_unlisted(certificate: &Cert<'_>, lists: &[CertRevocationList<'_>]) -> Result<(), webpki::Error> {
     for list in lists.iter().filter(|list| list.issuer() == certificate.issuer()) {
         if list.find_serial(certificate.serial())?.is_some() {
             return Err(webpki::Error::CertRevoked);

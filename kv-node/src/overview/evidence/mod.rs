@@ -44,6 +44,10 @@ pub(super) struct Evidence {
     pub(super) certificates: Vec<Certificate>,
     /// Why changed certificate files are not used.
     pub(super) certificate_failure: Option<String>,
+    /// The next expiry among the certificates of recent clients that are overdue for renewal, in
+    /// seconds since 1970. Releases before 0.1.5 do not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) client_certificate_expiry: Option<i64>,
     /// The flags that must be the same on all members.
     pub(super) settings: BTreeMap<String, String>,
     pub(super) growth: Growth,

@@ -1,9 +1,10 @@
-//! Findings about the certificates that the members use.
+//! Findings about the certificates of the members and their clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kv_process::words::list;
 use kv_proto::cluster::duration;
+use kv_tls::internals::DateProblem;
 
 use super::{
     case::{Case, Reporter},
@@ -11,44 +12,19 @@ use super::{
 };
 use crate::overview::evidence::Certificate;
 
-const DAY_S: i64 = 24 * 60 * 60;
-/// The warning comes in the last quarter of a certificate's life, after tools such as cert-manager have renewed it, and within these times.
-const NOTICE_S_MIN: i64 = DAY_S;
-const NOTICE_S_MAX: i64 = 30 * DAY_S;
-
 const RENEW: &str = "Replace the files with renewed ones: nodes use them without a restart. If `quorate certs DIR` made them, run it again on the same directory.";
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum State {
-    Expired,
-    NotYetValid,
-    Expiring,
-}
 
 /// A certificate that needs attention, and the seconds between now and the date in question.
 type Due<'a> = (Reporter<'a>, &'a Certificate, u64);
 
-/// Why a certificate needs attention at `now_s`, which is the time on the member that uses it.
-fn state(certificate: &Certificate, now_s: i64) -> Option<(State, u64)> {
-    let Certificate {
-        not_before,
-        not_after,
-        ..
-    } = *certificate;
-    let notice_s = (not_after.saturating_sub(not_before) / 4).clamp(NOTICE_S_MIN, NOTICE_S_MAX);
-    match not_after.saturating_sub(now_s) {
-        ..0 => Some((State::Expired, now_s.abs_diff(not_after))),
-        _ if now_s < not_before => Some((State::NotYetValid, now_s.abs_diff(not_before))),
-        left_s => (left_s <= notice_s).then_some((State::Expiring, left_s.unsigned_abs())),
-    }
-}
-
 pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
-    let mut groups: BTreeMap<State, Vec<Due<'_>>> = BTreeMap::new();
+    let mut groups: BTreeMap<DateProblem, Vec<Due<'_>>> = BTreeMap::new();
     for reporter in case.reporters() {
         let now_s = (reporter.evidence.unix_ms / 1000).cast_signed();
         for certificate in &reporter.evidence.certificates {
-            if let Some((state, seconds)) = state(certificate, now_s) {
+            if let Some((state, seconds)) =
+                DateProblem::find(certificate.not_before, certificate.not_after, now_s)
+            {
                 groups
                     .entry(state)
                     .or_default()
@@ -57,18 +33,36 @@ pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
         }
     }
     let dates = groups.iter().map(|(state, due)| of_dates(case, *state, due));
-    dates.chain(case.reporters().filter_map(of_failure)).collect()
+    dates
+        .chain(case.reporters().filter_map(of_failure))
+        .chain(expiring_clients(case))
+        .collect()
 }
 
-fn of_dates(case: &Case<'_>, state: State, due: &[Due<'_>]) -> Finding {
-    let when = |seconds: u64| {
-        let time = duration(seconds.saturating_mul(1000));
-        match state {
-            State::Expired => format!("expired {time} ago"),
-            State::NotYetValid => format!("becomes valid only in {time}"),
-            State::Expiring => format!("expires in {time}"),
+/// Only the logs name the clients, because every user may read the findings.
+fn expiring_clients(case: &Case<'_>) -> Option<Finding> {
+    let mut left_ms = BTreeMap::new();
+    for Reporter { name, evidence, .. } in case.reporters() {
+        if let Some(expiry_s) = evidence.client_certificate_expiry {
+            let expiry_ms = u64::try_from(expiry_s).unwrap_or(0).saturating_mul(1000);
+            left_ms.insert(name, expiry_ms.saturating_sub(evidence.unix_ms));
         }
-    };
+    }
+
+    let nearest = duration(*left_ms.values().min()?);
+    let finding = Finding::warning(
+        Code::ClientCertificateExpires,
+        format!("A client's certificate expires in {nearest}. Its new connections fail from then on."),
+        "Renew it. To find its subject and address, search the member's log for \"client's certificate\".",
+    );
+    let lines = left_ms
+        .iter()
+        .map(|(name, ms)| format!("a client of {name}: expires in {}", duration(*ms)));
+    Some(finding.evidence(lines))
+}
+
+fn of_dates(case: &Case<'_>, state: DateProblem, due: &[Due<'_>]) -> Finding {
+    let when = |seconds: u64| state.describe(&duration(seconds.saturating_mul(1000)));
     let ids: BTreeSet<&str> = due.iter().map(|(reporter, ..)| reporter.id).collect();
     let nearest_s = due.iter().map(|(.., seconds)| *seconds).min().unwrap_or(0);
     let text = format!("A certificate of {} {}", case.names(ids.clone()), when(nearest_s));
@@ -80,7 +74,7 @@ fn of_dates(case: &Case<'_>, state: State, due: &[Due<'_>]) -> Finding {
             .push(&certificate.flag);
     }
     let finding = match state {
-        State::Expiring => Finding::warning(
+        DateProblem::Expiring => Finding::warning(
             Code::CertificateExpires,
             text + ". New connections fail from then on.",
             RENEW,

@@ -65,6 +65,7 @@ codes! {
     CertificateExpires "certificate-expires"
     CertificateInvalid "certificate-invalid"
     CertificateUnusable "certificate-unusable"
+    ClientCertificateExpires "client-certificate-expires"
     SettingsDiffer "settings-differ"
     ReleasesDiffer "releases-differ"
     FormatsHeldBack "formats-held-back"
