@@ -107,14 +107,15 @@ groups:
       - alert: QuorateFinding
         expr: >-
           max by (cluster, code, culprit) (quorate_findings{job="quorate",
-          code=~"link-.*|certificate-.*|peer-port-closed|cannot-connect|wrong-address|other-cluster|tls-fails|dns-.*|inodes-low|connections-rejected|member-lost-data|disk-error|disk-fills-up|never-compacted|memory-low|cpu-throttled|clock-skew|settings-differ"})
+          code=~"link-.*|certificate-.*|client-certificate-expires|peer-port-closed|cannot-connect|wrong-address|other-cluster|tls-fails|dns-.*|inodes-low|connections-rejected|member-lost-data|disk-error|disk-fills-up|never-compacted|memory-low|cpu-throttled|clock-skew|settings-differ"})
           > 0
+          or max by (cluster, code, instance) (quorate_lb_findings{job="quorate-balancer"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           runbook_url: docs/operating/runbooks.md#quoratefinding
-          summary: "The members have found {{ $labels.code }}{{ with $labels.culprit }} at {{ . }}{{ end }}."
-          description: "`quorate status` has the evidence and the remedy."
+          summary: "{{ with $labels.instance }}The balancer {{ . }} has{{ else }}The members have{{ end }} found {{ $labels.code }}{{ with $labels.culprit }} at {{ . }}{{ end }}."
+          description: "`quorate status` has the evidence and the remedy. For a balancer, see its status page and its log."
 
       - alert: QuorateHeartbeatsLost
         expr: >-

@@ -27,7 +27,7 @@ use crate::resolve::Resolve;
 use crate::routes::Routes;
 use crate::search::Search;
 use crate::service_health::ServiceHealth;
-use crate::stats::{PublishedPorts, Stats, StatsPool};
+use crate::stats::{Certificates, PublishedPorts, Stats, StatsPool};
 
 /// Open files reserved for logs, health checks and the balancer's own connections to the store.
 const OWN_FILES: usize = 32;
@@ -180,7 +180,8 @@ impl Settings {
             console: search.settings.console_port,
             site: search.settings.site_port,
         };
-        let stats = Arc::new(Stats::new(pools, draining.clone(), published));
+        let certificates = Certificates::monitor(&search.settings);
+        let stats = Arc::new(Stats::new(pools, draining.clone(), published, certificates));
         let port = Port {
             stop: stop.clone(),
             drain_timeout: Duration::ZERO,

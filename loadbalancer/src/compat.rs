@@ -19,6 +19,7 @@ use crate::flags::AllFlags;
 use crate::health::Thresholds;
 use crate::login::Login;
 use crate::resolve::Resolve;
+use crate::tls::ClientRestrictions;
 use crate::upstream::Limits;
 
 /// Configuration of a balancer.
@@ -141,6 +142,7 @@ impl Flags {
             options,
             console_port: None,
             site_port: None,
+            client_restrictions: ClientRestrictions::default(),
         }
     }
 }

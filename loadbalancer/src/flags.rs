@@ -15,6 +15,7 @@ use crate::health::Thresholds;
 use crate::login::Login;
 use crate::resolve::SystemResolver;
 use crate::seed::Seed;
+use crate::tls::ClientRestrictions;
 use crate::upstream::Limits;
 
 /// All flags of the balancer. A new one is a field here, beside the released ones.
@@ -30,6 +31,8 @@ pub struct AllFlags {
     /// Port in the statistics page's link to the site [default: the port of --listen-http]
     #[arg(long, value_name = "PORT", env = "QUORATE_SITE_PORT")]
     pub(crate) site_port: Option<u16>,
+    #[command(flatten)]
+    pub(crate) client_restrictions: ClientRestrictions,
 }
 
 impl AllFlags {
@@ -57,9 +60,10 @@ impl AllFlags {
             options,
             console_port,
             site_port,
+            client_restrictions,
         } = self;
         let backend_tls = args.tls.backends(&args.seed, &args.web_seed)?;
-        let [nodes_tls, web_tls] = args.tls.listeners()?;
+        let [nodes_tls, web_tls] = args.tls.listeners(client_restrictions)?;
         let credentials = args.login.credentials()?;
         let has_user = credentials.is_some();
         let reads_store = has_user || args.web_service.is_some() || args.web_routes;
@@ -197,6 +201,17 @@ mod tests {
         let flags = parse(&["--seed", "kv-node", "--web-service", "webapp"]).unwrap();
         let web = flags.into_settings().unwrap().web.unwrap();
         assert_eq!((web.seeds.len(), web.service.as_deref()), (0, Some("webapp")));
+    }
+
+    #[test]
+    fn restrictions_on_certificates_need_a_ca() {
+        for flag in ["--client-crl-file", "--client-cert-allowed-hostname"] {
+            let error = parse(&["--seed", "a", flag, "b"])
+                .unwrap()
+                .into_settings()
+                .unwrap_err();
+            assert_eq!(error.to_string(), format!("{flag} needs --trusted-ca-file"));
+        }
     }
 
     #[test]

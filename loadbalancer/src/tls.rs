@@ -2,7 +2,9 @@
 
 use std::path::PathBuf;
 
-use kv_tls::{Allowed, ClientFiles, ClientTls, Flags, ServerFiles, ServerTls, TlsError};
+use kv_tls::{
+    Allowed, ClientFiles, ClientTls, Flags, RevocationFile, ServerFiles, ServerName, ServerTls, TlsError,
+};
 
 use crate::seed::Seed;
 
@@ -45,6 +47,52 @@ pub struct TlsArgs {
     pub trusted_ca_file: Option<PathBuf>,
 }
 
+/// The flags that restrict which certificates of `--trusted-ca-file` are accepted, as on a node.
+/// Nodes cannot check them for the balancer's clients, because they see only its own certificate.
+#[derive(Debug, Clone, Default, clap::Args)]
+#[command(next_help_heading = "TLS")]
+pub(crate) struct ClientRestrictions {
+    /// Accept only clients of the storage nodes whose certificate is for one of these hosts.
+    #[arg(long, value_name = "HOST,…", value_delimiter = ',', env = "QUORATE_CLIENT_CERT_ALLOWED_HOSTNAME",
+        value_parser = parse_host)]
+    client_cert_allowed_hostname: Vec<Option<ServerName<'static>>>,
+    /// Revoked client certificates: one or more revocation lists (CRLs) in PEM, or one in DER.
+    #[arg(long, value_name = "FILE", env = "QUORATE_CLIENT_CRL_FILE")]
+    client_crl_file: Option<PathBuf>,
+}
+
+/// An empty name is ignored, as on a node.
+fn parse_host(text: &str) -> Result<Option<ServerName<'static>>, &'static str> {
+    let host = (!text.is_empty()).then(|| ServerName::try_from(text.to_owned()));
+    host.transpose().map_err(|_| "expected a host name or an address")
+}
+
+impl ClientRestrictions {
+    /// Fails without a CA: no certificates are requested then, so every client would be accepted.
+    fn into_allowed(self, has_ca: bool) -> Result<Allowed, TlsError> {
+        let allowed = Allowed {
+            common_names: Vec::new(),
+            hosts: self.client_cert_allowed_hostname.into_iter().flatten().collect(),
+            revoked: self.client_crl_file.map(|path| RevocationFile {
+                flag: "--client-crl-file",
+                path,
+            }),
+        };
+
+        let given = match &allowed.revoked {
+            Some(file) => Some(file.flag),
+            None => (!allowed.is_everybody()).then_some("--client-cert-allowed-hostname"),
+        };
+        match given {
+            Some(given) if !has_ca => Err(TlsError::Half {
+                given,
+                missing: LISTEN.ca,
+            }),
+            _ => Ok(allowed),
+        }
+    }
+}
+
 impl TlsArgs {
     /// TLS for connections to backends, if any of them can use it.
     ///
@@ -72,17 +120,23 @@ impl TlsArgs {
     ///
     /// # Errors
     /// If a file cannot be used.
-    pub(crate) fn listeners(&self) -> Result<[Option<ServerTls>; 2], TlsError> {
+    pub(crate) fn listeners(
+        &self,
+        restrictions: ClientRestrictions,
+    ) -> Result<[Option<ServerTls>; 2], TlsError> {
+        let allowed = restrictions.into_allowed(self.trusted_ca_file.is_some())?;
         let cert = self.cert_file.as_ref();
         let key = self.key_file.as_ref();
         let files = ServerFiles::of_flags(LISTEN, cert, key, self.trusted_ca_file.as_ref(), false)?;
         let Some(files) = files else {
             return Ok([None, None]);
         };
+
         let browsers = ServerFiles {
             trusted_ca: None,
             ..files.clone()
         };
-        Ok([Some(ServerTls::load(files)?), Some(ServerTls::load(browsers)?)])
+        let clients = ServerFiles { allowed, ..files };
+        Ok([Some(ServerTls::load(clients)?), Some(ServerTls::load(browsers)?)])
     }
 }

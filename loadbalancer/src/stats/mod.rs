@@ -2,6 +2,7 @@
 //!
 //! All formats are rendered from a [`Snapshot`], so they agree.
 
+mod certificates;
 mod html;
 mod json;
 mod links;
@@ -15,6 +16,7 @@ use http::{HeaderMap, Method, Response, StatusCode, Uri};
 use kv_proto::origin;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::certificates::Certificates;
 use self::links::Links;
 pub(crate) use self::links::PublishedPorts;
 pub(crate) use self::snapshot::StatsPool;
@@ -37,18 +39,25 @@ pub struct Stats {
     started: Instant,
     host: String,
     published: PublishedPorts,
+    certificates: Certificates,
 }
 
 impl Stats {
     /// Statistics of these pools. `draining` is cancelled when the balancer starts to shut down.
     #[must_use]
-    pub(crate) fn new(pools: Vec<StatsPool>, draining: CancellationToken, published: PublishedPorts) -> Self {
+    pub(crate) fn new(
+        pools: Vec<StatsPool>,
+        draining: CancellationToken,
+        published: PublishedPorts,
+        certificates: Certificates,
+    ) -> Self {
         Stats {
             pools,
             draining,
             started: Instant::now(),
             host: rustix::system::uname().nodename().to_string_lossy().into_owned(),
             published,
+            certificates,
         }
     }
 
@@ -87,6 +96,7 @@ impl Stats {
                 "text/html; charset=utf-8",
                 html::page(
                     &self.snapshot(),
+                    &self.certificates.report().findings,
                     Links {
                         host: origin::host(uri, headers),
                         published: self.published,
@@ -104,7 +114,8 @@ impl Stats {
             "/metrics" => own(
                 StatusCode::OK,
                 "text/plain; version=0.0.4",
-                prometheus::text(&self.snapshot()),
+                prometheus::text(&self.snapshot())
+                    + prometheus::certificates(&self.certificates.report()).as_str(),
             ),
             "/healthz" | "/livez" => own(StatusCode::OK, TEXT, "ok\n".into()),
             "/readyz" => match self.not_ready() {

@@ -9,6 +9,7 @@ use metrics::{Key, Label};
 use metrics_exporter_prometheus::LabelSet;
 use metrics_exporter_prometheus::formatting::{write_help_line, write_metric_line, write_type_line};
 
+use super::certificates::{CODES, CertificateReport};
 use super::snapshot::{BackendSnapshot, PoolSnapshot, Snapshot};
 use crate::health::State;
 use crate::histogram::BOUNDS_US;
@@ -153,7 +154,7 @@ const BACKEND: [(&str, &str, &str, BackendValue); 12] = [
     ),
 ];
 
-/// Renders all metrics.
+/// Renders the metrics of the balancer and its pools.
 pub(super) fn text(snapshot: &Snapshot) -> String {
     let mut out = String::with_capacity(8 << 10);
     let name = begin(&mut out, "build_info", "gauge", "The version of the balancer.");
@@ -193,6 +194,27 @@ pub(super) fn text(snapshot: &Snapshot) -> String {
     let name = begin(&mut out, "request_duration_seconds", "histogram", help);
     for pool in &snapshot.pools {
         durations(&mut out, &name, pool);
+    }
+    out
+}
+
+/// Renders the metrics about certificates.
+pub(super) fn certificates(report: &CertificateReport) -> String {
+    let mut out = String::new();
+
+    let help = "Expiry time of the certificate in use for this flag, in seconds since the Unix epoch.";
+    let name = begin(&mut out, "certificate_expiry_timestamp_seconds", "gauge", help);
+    for validity in report.validities.values() {
+        let labels = label_set(vec![Label::new("flag", validity.flag)]);
+        line(&mut out, &name, None, &labels, validity.not_after);
+    }
+
+    let help = "1 while the balancer has a finding about certificates with this code, else 0.";
+    let name = begin(&mut out, "findings", "gauge", help);
+    for code in CODES {
+        let is_found = report.findings.iter().any(|finding| finding.code == code);
+        let labels = label_set(vec![Label::new("code", code)]);
+        line(&mut out, &name, None, &labels, u8::from(is_found));
     }
     out
 }

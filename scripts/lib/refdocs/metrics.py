@@ -15,6 +15,8 @@ OF_POOL = ["pool", "service", "route"]
 BALANCER_LABELS = {
     "build_info": ["version"],
     "draining": [],
+    "certificate_": ["flag"],
+    "findings": ["code"],
     "client_connections": ["pool"],
     "rejected_announcements": ["pool"],
     "backend_info": [*OF_POOL, "backend", "name"],

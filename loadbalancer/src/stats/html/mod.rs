@@ -8,6 +8,7 @@ mod text;
 use std::fmt::Write as _;
 
 use self::text::{Text, grouped, span};
+use super::certificates::Finding;
 use super::links::Links;
 use super::service::{Service, services};
 use super::snapshot::{PoolSnapshot, Snapshot};
@@ -19,7 +20,12 @@ const REFRESH_S: u32 = 2;
 const ICON: &str = include_str!("icon.svg");
 
 /// Renders the page.
-pub(super) fn page(snapshot: &Snapshot, links: Links<'_>, service: Option<&str>) -> String {
+pub(super) fn page(
+    snapshot: &Snapshot,
+    findings: &[Finding],
+    links: Links<'_>,
+    service: Option<&str>,
+) -> String {
     let mut out = String::with_capacity(16 << 10);
     let header = header(snapshot, links);
     let _ = write!(
@@ -37,6 +43,9 @@ pub(super) fn page(snapshot: &Snapshot, links: Links<'_>, service: Option<&str>)
         out.push_str(
             "<p class=\"notice\">Draining: no new connections are accepted, and the balancer will stop soon.</p>\n",
         );
+    }
+    for finding in findings {
+        let _ = writeln!(out, "<p class=\"notice\">{}</p>", Text(&finding.text));
     }
     match service {
         None => overview(&mut out, snapshot, links),
@@ -279,7 +288,7 @@ mod tests {
                 host: "box",
                 published: PublishedPorts { console, site },
             };
-            let page = page(&snapshot, links, None);
+            let page = page(&snapshot, &[], links, None);
             for url in urls {
                 assert_eq!(
                     page.matches(url).count(),
@@ -307,9 +316,9 @@ mod tests {
             host: "localhost",
             published: PublishedPorts::default(),
         };
-        let overview = page(&snapshot, links, None);
+        let overview = page(&snapshot, &[], links, None);
         assert_eq!(overview.matches("<th scope=\"row\"").count(), 1, "{overview}");
-        let details = page(&snapshot, links, Some("web"));
+        let details = page(&snapshot, &[], links, Some("web"));
         for (page, parts) in [
             (overview, ["0 of 1 up", "</bdi> ejected", "circuit open"]),
             (details, ["10.0.0.1:3000", "state ejected", "for <code>/b</code>"]),
@@ -322,6 +331,6 @@ mod tests {
                 assert!(page.contains(part), "{part}: {page}");
             }
         }
-        assert!(!page(&snapshot, links, Some("<b>")).contains("<b>"));
+        assert!(!page(&snapshot, &[], links, Some("<b>")).contains("<b>"));
     }
 }

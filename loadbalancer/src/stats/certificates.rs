@@ -1,0 +1,104 @@
+//! Findings about certificates, with the same rules and codes as those of a node.
+
+use std::collections::BTreeMap;
+
+use kv_proto::cluster::duration;
+use kv_tls::internals::{
+    DateProblem, Validity, client_expiry, client_files, log_server_expiry, server_files, unix_now_s,
+};
+use kv_tls::{ClientTls, ServerTls};
+
+use crate::config::Settings;
+
+const EXPIRES: &str = "certificate-expires";
+const INVALID: &str = "certificate-invalid";
+const UNUSABLE: &str = "certificate-unusable";
+const CLIENT_EXPIRES: &str = "client-certificate-expires";
+pub(super) const CODES: [&str; 4] = [EXPIRES, INVALID, UNUSABLE, CLIENT_EXPIRES];
+
+/// The certificates that a balancer uses.
+#[derive(Debug)]
+pub(crate) struct Certificates {
+    listeners: Vec<ServerTls>,
+    backend: Option<ClientTls>,
+}
+
+/// The state of the certificates at one point in time.
+#[derive(Debug)]
+pub(super) struct CertificateReport {
+    /// By flag.
+    pub validities: BTreeMap<&'static str, Validity>,
+    pub findings: Vec<Finding>,
+}
+
+/// Only the log names clients and files, because the stats listener requires no login.
+#[derive(Debug)]
+pub(super) struct Finding {
+    pub code: &'static str,
+    pub text: String,
+}
+
+impl Certificates {
+    /// Also starts the listeners' warnings in the log. [`ClientTls`] starts its own.
+    pub(crate) fn monitor(settings: &Settings) -> Certificates {
+        let pools = settings.nodes.iter().chain(&settings.web);
+        let listeners: Vec<_> = pools.filter_map(|pool| pool.tls.clone()).collect();
+        listeners.iter().for_each(log_server_expiry);
+
+        Certificates {
+            listeners,
+            backend: settings.backend_tls.clone(),
+        }
+    }
+
+    pub(super) fn report(&self) -> CertificateReport {
+        let now_s = unix_now_s();
+        let mut in_use: Vec<_> = self.listeners.iter().map(server_files).collect();
+        in_use.extend(self.backend.iter().map(client_files));
+
+        // The listeners share --cert-file, but one keeps its old certificate if its reload fails.
+        let mut validities = BTreeMap::new();
+        for validity in in_use.iter().flat_map(|files| &files.validities) {
+            let earliest = validities.entry(validity.flag).or_insert(*validity);
+            if validity.not_after < earliest.not_after {
+                *earliest = *validity;
+            }
+        }
+
+        let mut findings: Vec<_> = validities
+            .values()
+            .filter_map(|one| date_finding(one, now_s))
+            .collect();
+        findings.extend(self.client_finding(now_s));
+        if in_use.iter().any(|files| files.failure.is_some()) {
+            findings.push(Finding {
+                code: UNUSABLE,
+                text: "Changed certificate files cannot be used, so the old ones still apply. See the log."
+                    .to_owned(),
+            });
+        }
+
+        CertificateReport { validities, findings }
+    }
+
+    fn client_finding(&self, now_s: i64) -> Option<Finding> {
+        let expiry_s = self.listeners.iter().filter_map(client_expiry).min()?;
+        let left = duration(expiry_s.abs_diff(now_s).saturating_mul(1000));
+        Some(Finding {
+            code: CLIENT_EXPIRES,
+            text: format!("A client's certificate expires in {left}. The log names the client."),
+        })
+    }
+}
+
+fn date_finding(validity: &Validity, now_s: i64) -> Option<Finding> {
+    let (problem, seconds) = DateProblem::find(validity.not_before, validity.not_after, now_s)?;
+    let when = problem.describe(&duration(seconds.saturating_mul(1000)));
+    Some(Finding {
+        code: match problem {
+            DateProblem::Expiring => EXPIRES,
+            DateProblem::Expired | DateProblem::NotYetValid => INVALID,
+        },
+        text: format!("The certificate in {} {when}.", validity.flag),
+    })
+}
