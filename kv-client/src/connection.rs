@@ -18,6 +18,7 @@ use http::{HeaderValue, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use kv_proto::internals::hold;
 use kv_proto::{body::ends_with_its_last_frame, was_cut_off};
 use kv_tls::{Alpn, AnyStream, ClientTls, Corked, heard};
 use tokio::net::{TcpStream, lookup_host};
@@ -35,9 +36,10 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// The flow-control window of a connection: the most that HTTP/2 allows, so that unread watches do not block other
 /// requests. It also keeps a paused watch from closing the connection: h2 0.4.20 counts unread frames of less
 /// than 256 bytes against a budget that grows with this window, and fails all requests of the connection with
-/// `too_many_data_frames` when it is spent. With hyper's default window, about 10,000 small events suffice. A node that is starting
-/// recognizes this client by it (`crates/serve/src/startup_gate.rs`).
-const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
+/// `too_many_data_frames` when it is spent. With hyper's default window, about 10,000 small events suffice.
+const CONNECTION_WINDOW_BYTES: u32 = hold::CONNECTION_WINDOW_BYTES;
+/// The value of the header that identifies this client.
+const VERSION: HeaderValue = HeaderValue::from_static(env!("CARGO_PKG_VERSION"));
 
 /// A server that requires TLS closes other connections.
 const HTTPS_HINT: &str = " (does the server require https://?)";
@@ -314,6 +316,7 @@ impl Channel {
         &mut self,
         mut request: Request<Body>,
     ) -> impl Future<Output = Result<Response<Incoming>, SendError>> + Send + use<> {
+        request.headers_mut().insert(hold::CLIENT_HEADER, VERSION);
         if let Some(token) = &self.token {
             request.headers_mut().insert(TOKEN, token.clone());
         }

@@ -76,7 +76,12 @@ async function send(method, path, { body, headers, signal } = {}) {
     method,
     body,
     signal,
-    headers: { ...(token && !path.endsWith("/authenticate") ? { authorization: token } : {}), ...headers },
+    headers: {
+      // Other clients' requests are held during an outage, which the console has to show instead.
+      "quorate-client": "console",
+      ...(token && !path.endsWith("/authenticate") ? { authorization: token } : {}),
+      ...headers,
+    },
     cache: "no-store",
   });
   if (response.ok) return response;

@@ -9,7 +9,7 @@ use http::{Response, StatusCode};
 use crate::backend::Kind;
 use crate::body::ProxyBody;
 use crate::error_page::{self, Advice};
-use crate::grpc_status::{UNKNOWN_OUTCOME, add_status};
+use crate::grpc_status::{UNKNOWN_OUTCOME, add_error_code, add_status};
 use crate::headers::{EVENT_STREAM, accepts_html, is_grpc};
 
 /// etcd's message for an overloaded server.
@@ -20,6 +20,8 @@ const TOO_MANY: &str = "etcdserver: too many requests";
 pub(crate) enum ProxyError {
     /// No backend accepted the request: certainly not executed.
     NotExecuted,
+    /// No node has served a call that etcd's Go client may safely send again.
+    NoConnection,
     /// The connection broke after the request was sent: the outcome is unknown.
     Broken,
     /// The request was sent, but no response came in time: the outcome is unknown.
@@ -84,6 +86,23 @@ struct Row {
 }
 
 impl ProxyError {
+    /// The stable identifier. Errors that nodes have too use the same one.
+    fn code(self, kind: Kind) -> &'static str {
+        match self {
+            ProxyError::NotExecuted if kind == Kind::Node => "no_backend",
+            ProxyError::NotExecuted => "no_web_app",
+            ProxyError::NoConnection => "no_connection",
+            ProxyError::Broken => "connection_lost",
+            ProxyError::Timeout => "timed_out",
+            ProxyError::Full => "too_many_requests",
+            ProxyError::NoRoute | ProxyError::NoFile => "not_found",
+            ProxyError::NotAllowed | ProxyError::Connect => "method_not_allowed",
+            ProxyError::BadTarget | ProxyError::AmbiguousPath | ProxyError::BadBody => "bad_request",
+            ProxyError::Loop => "loop_detected",
+            ProxyError::Coding | ProxyError::NoGrpc | ProxyError::GrpcOverHttp1 => "unsupported_protocol",
+        }
+    }
+
     fn row(self, kind: Kind) -> Row {
         use StatusCode as Http;
         use tonic::Code;
@@ -105,6 +124,12 @@ impl ProxyError {
                 Code::Unavailable,
                 "not_executed",
                 "no web app could take the request: nothing was changed",
+            ),
+            (ProxyError::NoConnection, _) => row(
+                Http::SERVICE_UNAVAILABLE,
+                Code::Unavailable,
+                "not_executed",
+                "there is no connection available",
             ),
             (ProxyError::Broken, Kind::Node) => {
                 row(Http::BAD_GATEWAY, Code::Unavailable, "unknown", UNKNOWN_OUTCOME)
@@ -207,7 +232,7 @@ impl ProxyError {
 #[must_use]
 pub(crate) fn answer(error: ProxyError, kind: Kind, style: Style) -> Response<ProxyBody> {
     let row = error.row(kind);
-    match style {
+    let mut response = match style {
         Style::Grpc => {
             let mut response = Response::new(ProxyBody::own(""));
             response
@@ -218,7 +243,10 @@ pub(crate) fn answer(error: ProxyError, kind: Kind, style: Style) -> Response<Pr
         }
         Style::Json => http_error(row.http, "application/json", json(&row)),
         Style::Html => answer_with_page(error, kind, &default_advice(&row)),
-    }
+    };
+
+    add_error_code(response.headers_mut(), error.code(kind), row.outcome == "unknown");
+    response
 }
 
 /// Like [`answer`], for a browser.

@@ -3,7 +3,7 @@
 //!
 //! A request is retried if it certainly was not executed. One that only reads, or that allows it ([`crate::resend`]),
 //! is also retried once after its backend has died or frozen, but never after a timeout. Retries need the whole
-//! request body in memory.
+//! request body in memory. If no node can serve a call of etcd's API, it waits for one ([`hold`]).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,17 +18,18 @@ use crate::body::{BackendBody, ProxyBody, Source};
 use crate::headers;
 use crate::pool::{NoBackend, Picker, Pool};
 use crate::protocol::Protocol;
-use crate::replay::Progress;
+use crate::replay::{Progress, ReplayBody};
 use crate::shares::Share;
 use crate::upstream::Failure;
 
 mod attempt;
+mod hold;
 mod outcome;
 mod streams;
 
-pub(crate) use attempt::{Attempt, is_read_only};
+pub(crate) use attempt::Attempt;
 
-/// Maximum number of backends tried per request.
+/// Maximum number of backends tried in a row for a request.
 const ATTEMPTS_MAX: usize = 5;
 /// Maximum number of backends that may execute a request, because the request itself may be what crashes them.
 const EXECUTIONS_MAX: usize = 2;
@@ -48,88 +49,193 @@ pub(crate) fn refusal(parts: &Parts, kind: Kind, style: Style) -> Option<Respons
 /// Tries one backend after the other. `served` tells which one was the last, also after an error.
 pub(crate) async fn deliver(
     pool: &Pool,
-    mut attempt: Attempt<'_>,
+    attempt: Attempt<'_>,
     served: &mut Option<Served>,
 ) -> Result<Response<ProxyBody>, ProxyError> {
-    let (replay, end_streams) = (attempt.replay, attempt.end_streams);
-    let mut picker = pool.picker_for(&attempt.parts, attempt.is_read_only);
-    let share = pool.admit(attempt.visitor.ip)?;
+    let mut delivery = Delivery {
+        pool,
+        picker: pool.picker_for(&attempt.parts, attempt.is_read_only),
+        share: pool.admit(attempt.visitor.ip)?,
+        attempt,
+        served,
+        error: ProxyError::NotExecuted,
+        retries: 0,
+        executions: 0,
+    };
 
-    // The error to report if no further attempt succeeds.
-    let mut error = ProxyError::NotExecuted;
-    let mut failed_on: Option<Arc<Backend>> = None;
-    let mut retries = 0;
-    let mut executions = 0;
-    for _ in 0..ATTEMPTS_MAX {
-        let Some(body) = replay.attempt() else { break };
-        if failed_on.is_some() && !pool.retries.spend() {
-            pool.totals.retries_denied.fetch_add(1, Relaxed);
-            break;
+    loop {
+        match delivery.try_backends().await {
+            Ok(Some(response)) => return Ok(response),
+            Ok(None) => {}
+            Err(error) => return Err(delivery.client_error(error)),
         }
-        let lease = match picker.next_backend() {
-            Ok(lease) => lease,
-            Err(NoBackend::Full) if error == ProxyError::NotExecuted => return Err(ProxyError::Full),
-            Err(_) => break,
-        };
-        if let Some(backend) = failed_on.take() {
-            backend.counters.retries.fetch_add(1, Relaxed);
-            pool.totals.retries.fetch_add(1, Relaxed);
-            retries += 1;
+        // In a box, because every request would otherwise need room for this future.
+        if !Box::pin(delivery.wait_for_node()).await {
+            return Err(delivery.client_error(delivery.error));
         }
-        let backend = Arc::clone(lease.backend());
-        *served = Some(Served {
-            backend: backend.addr,
-            retries,
-        });
+    }
+}
 
-        if attempt.is_grpc && (backend.kind, backend.dial.protocol) == (Kind::Web, Protocol::Http) {
-            error = if error == ProxyError::NotExecuted {
-                ProxyError::NoGrpc
-            } else {
-                error
+/// A response for the client, `None` if the request may be sent again, or a final error.
+type Delivered = Result<Option<Response<ProxyBody>>, ProxyError>;
+
+/// The state of a request across its attempts.
+struct Delivery<'a> {
+    pool: &'a Pool,
+    picker: Picker<'a>,
+    share: Option<Share>,
+    attempt: Attempt<'a>,
+    served: &'a mut Option<Served>,
+    /// The error to report if no further attempt succeeds.
+    error: ProxyError,
+    retries: u32,
+    /// How many backends may have executed the request.
+    executions: usize,
+}
+
+impl Delivery<'_> {
+    /// Tries each backend at most once.
+    async fn try_backends(&mut self) -> Delivered {
+        let mut failed_on: Option<Arc<Backend>> = None;
+        for _ in 0..ATTEMPTS_MAX {
+            let body = self.attempt.replay.attempt().ok_or(self.error)?;
+            let Some(lease) = self.next_backend(failed_on.take())? else {
+                break;
             };
-            continue;
+            let backend = Arc::clone(lease.backend());
+
+            if self.attempt.is_grpc && (backend.kind, backend.dial.protocol) == (Kind::Web, Protocol::Http) {
+                if self.error == ProxyError::NotExecuted {
+                    self.error = ProxyError::NoGrpc;
+                }
+                continue;
+            }
+
+            if let Some(response) = self.try_backend(lease, body).await? {
+                return Ok(Some(response));
+            }
+            if let Some(hold) = &mut self.attempt.hold {
+                hold.record_retry();
+            }
+            failed_on = Some(backend);
+        }
+        Ok(None)
+    }
+
+    /// Chooses a backend. If the request has failed on another one, that counts as a retry.
+    fn next_backend(&mut self, failed_on: Option<Arc<Backend>>) -> Result<Option<Lease>, ProxyError> {
+        let totals = &self.pool.totals;
+        if failed_on.is_some() && !self.pool.retries.spend() {
+            totals.retries_denied.fetch_add(1, Relaxed);
+            return Ok(None);
         }
 
-        let may_repeat = attempt.is_idempotent && executions + 1 < EXECUTIONS_MAX;
+        let lease = match self.picker.next_backend() {
+            Ok(lease) => lease,
+            Err(NoBackend::Full) if self.error == ProxyError::NotExecuted => return Err(ProxyError::Full),
+            Err(_) => return Ok(None),
+        };
+
+        if let Some(backend) = failed_on {
+            backend.counters.retries.fetch_add(1, Relaxed);
+            totals.retries.fetch_add(1, Relaxed);
+            self.retries += 1;
+        }
+        *self.served = Some(Served {
+            backend: lease.backend().addr,
+            retries: self.retries,
+        });
+        Ok(Some(lease))
+    }
+
+    async fn try_backend(&mut self, lease: Lease, body: ReplayBody) -> Delivered {
+        let backend = lease.backend();
+        let end_streams = self.attempt.end_streams;
         // Pings detect a frozen node on the connections of gRPC.
-        let may_abandon = may_repeat && !attempt.is_grpc && backend.is_concurrent();
+        let may_abandon = self.may_execute_again() && !self.attempt.is_grpc && backend.is_concurrent();
+
         let result = tokio::select! {
             biased;
-            result = attempt.send(&backend, body) => result,
-            () = until_replaceable(&backend, &picker), if may_abandon => Err(Failure::Frozen),
-            () = end_streams.cancelled(), if attempt.is_open_ended => return Err(ProxyError::Broken),
+            result = self.attempt.send(backend, body) => result,
+            () = until_replaceable(backend, &self.picker), if may_abandon => Err(Failure::Frozen),
+            () = end_streams.cancelled(), if self.attempt.is_open_ended => return Err(ProxyError::Broken),
         };
-        let failure = match result {
-            Ok(response) => {
-                outcome::record_response(pool, &backend, &attempt, response.status());
-                return Ok(pass_on(response, &attempt, lease, share));
-            }
-            Err(failure @ Failure::TooLarge) => {
-                let status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
-                return Ok(own(status, "text/plain", format!("{failure}\n")));
-            }
-            Err(failure) => failure,
+        let response = match result {
+            Ok(response) => response,
+            Err(failure) => return self.handle_failure(backend, &failure),
         };
 
-        outcome::record_failure(pool, &backend, &attempt, &failure);
-        if replay.progress() == Progress::Aborted && attempt.parts.version != Version::HTTP_2 {
+        outcome::record_response(self.pool, backend, &self.attempt, response.status());
+        if self.retries_after(&response) {
+            return Ok(None);
+        }
+        Ok(Some(pass_on(response, &self.attempt, lease, self.share.take())))
+    }
+
+    fn handle_failure(&mut self, backend: &Backend, failure: &Failure) -> Delivered {
+        if matches!(failure, Failure::TooLarge) {
+            let status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
+            return Ok(Some(own(status, "text/plain", format!("{failure}\n"))));
+        }
+
+        outcome::record_failure(self.pool, backend, &self.attempt, failure);
+        let is_aborted = self.attempt.replay.progress() == Progress::Aborted;
+        if is_aborted && self.attempt.parts.version != Version::HTTP_2 {
             return Err(ProxyError::BadBody);
         }
         if matches!(failure, Failure::Timeout(_)) {
             return Err(ProxyError::Timeout);
         }
-        if !failure.is_certain() || attempt.has_lost_connection {
-            error = ProxyError::Broken;
-            if !may_repeat || replay.progress() == Progress::Aborted {
-                break;
+
+        if !failure.is_certain() || self.attempt.has_lost_connection {
+            if !self.may_execute_again() || is_aborted {
+                return Err(ProxyError::Broken);
             }
-            executions += 1;
-            attempt.mark_as_resent();
+            self.error = ProxyError::Broken;
+            self.executions += 1;
+            self.attempt.mark_as_resent();
         }
-        failed_on = Some(backend);
+        Ok(None)
     }
-    Err(error)
+
+    fn may_execute_again(&self) -> bool {
+        self.attempt.is_idempotent && self.executions + 1 < EXECUTIONS_MAX
+    }
+
+    /// Whether a response is a refusal that the client should not get yet.
+    fn retries_after(&self, response: &Response<Source>) -> bool {
+        self.attempt.hold.is_some_and(|hold| {
+            hold::is_refusal(response.headers())
+                && self.attempt.replay.is_replayable()
+                && (hold.continues_after_refusal() || self.picker.has_usable())
+        })
+    }
+
+    /// Waits until the nodes should be tried again. Returns `false` if the request has to fail.
+    async fn wait_for_node(&mut self) -> bool {
+        let Some(hold) = self.attempt.hold.as_mut().filter(|hold| !hold.is_over()) else {
+            return false;
+        };
+
+        let waited = self
+            .attempt
+            .end_streams
+            .run_until_cancelled(hold.wait_for_node(self.pool))
+            .await;
+        hold.record_retry();
+        self.picker.restart();
+        waited.is_some()
+    }
+
+    /// Replaces an error with one after which the client repeats the call, if that is safe.
+    fn client_error(&self, error: ProxyError) -> ProxyError {
+        let is_safe =
+            error == ProxyError::NotExecuted || (error == ProxyError::Broken && self.attempt.is_idempotent);
+        match self.attempt.hold {
+            Some(hold) if is_safe && hold.policy.needs_no_connection_error() => ProxyError::NoConnection,
+            _ => error,
+        }
+    }
 }
 
 /// Resolves once a backend is frozen and another one can take its request. Without one, waiting is the best chance.

@@ -1,6 +1,7 @@
 //! The gRPC status that the balancer itself puts into headers or trailers.
 
 use http::{HeaderMap, HeaderValue};
+use kv_proto::internals::{self, ERROR_HEADER, OUTCOME_HEADER};
 
 /// etcd's message for an unknown outcome, which its clients recognize.
 pub(crate) const UNKNOWN_OUTCOME: &str = "etcdserver: request timed out, possibly due to connection lost";
@@ -10,9 +11,21 @@ pub(crate) const UNKNOWN_OUTCOME: &str = "etcdserver: request timed out, possibl
 /// also resume a watch.
 #[must_use]
 pub(crate) fn broken_stream_trailers() -> HeaderMap {
-    let mut trailers = HeaderMap::with_capacity(2);
+    let mut trailers = HeaderMap::with_capacity(4);
     add_status(&mut trailers, tonic::Code::Unavailable, UNKNOWN_OUTCOME);
+    add_error_code(&mut trailers, "connection_lost", true);
     trailers
+}
+
+/// Adds the stable code of an error, and its outcome.
+pub(crate) fn add_error_code(headers: &mut HeaderMap, code: &'static str, may_be_executed: bool) {
+    let outcome = if may_be_executed {
+        internals::UNKNOWN_OUTCOME
+    } else {
+        internals::NOT_EXECUTED
+    };
+    headers.insert(ERROR_HEADER, HeaderValue::from_static(code));
+    headers.insert(OUTCOME_HEADER, HeaderValue::from_static(outcome));
 }
 
 pub(crate) fn add_status(headers: &mut HeaderMap, code: tonic::Code, message: &'static str) {

@@ -295,6 +295,14 @@ impl Picker<'_> {
         }
     }
 
+    /// Forgets which backends have been tried, and continues with the current list.
+    pub(crate) fn restart(&mut self) {
+        self.backends = self.pool.backends.load_full();
+        self.number = self.number.wrapping_add(1);
+        self.passed = 0;
+        self.on_trial = 0;
+    }
+
     /// Whether a usable backend that answered its last check has not been tried yet.
     pub(crate) fn has_usable(&self) -> bool {
         self.mask(|backend| backend.is_usable() && backend.suspicion() == Suspicion::None) != 0

@@ -115,6 +115,12 @@ impl<B: Body<Data = Bytes> + Unpin> Replay<B> {
         })
     }
 
+    /// Whether there can be another attempt.
+    #[must_use]
+    pub(crate) fn is_replayable(&self) -> bool {
+        self.0.lock().replayable
+    }
+
     /// How much of the body has been read.
     #[must_use]
     pub(crate) fn progress(&self) -> Progress {

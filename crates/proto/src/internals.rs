@@ -1,7 +1,12 @@
 //! Internal API for the other crates of Quorate. It can change in any release.
 
+mod error_code;
 mod error_metadata;
+pub mod hold;
+pub mod messages;
+pub mod retry;
 
+pub use error_code::ErrorCode;
 pub use error_metadata::{ERROR_HEADER, NOT_EXECUTED, OUTCOME_HEADER, UNKNOWN_OUTCOME};
 
 use crate::codec::LaterFields;

@@ -12,6 +12,7 @@ use http::{
 };
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::combinators::UnsyncBoxBody;
+use kv_proto::internals::{ERROR_HEADER, NOT_EXECUTED, OUTCOME_HEADER};
 
 use crate::clients::Underway;
 
@@ -26,9 +27,10 @@ const TOO_MANY_REQUESTS_PAGE: &str = "<!doctype html>\n<html lang=\"en\"><title>
     <h1>Too many requests</h1><p>Too many requests from your address are in progress. Nothing was changed.</p>\
     <p>Close pages that you no longer need, and reload this one to try again.</p></html>\n";
 
-/// The response to clients above the limit for connections, whatever their protocol.
+/// The response to HTTP/1.1 clients above the limit for connections.
 pub(crate) const TOO_MANY_CONNECTIONS: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\n\
+    quorate-error: too_many_connections\r\nquorate-outcome: not-executed\r\n\
     connection: close\r\nretry-after: 1\r\ncontent-length: 132\r\n\r\n\
     {\"error\":\"too many connections\",\"message\":\"too many connections; try again or reload in a moment\",\
     \"code\":8,\"outcome\":\"not_executed\"}";
@@ -66,6 +68,11 @@ pub(crate) fn too_many_requests(headers: &HeaderMap) -> Response<Answer> {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         headers.insert("grpc-status", HeaderValue::from_static(RESOURCE_EXHAUSTED));
         headers.insert("grpc-message", HeaderValue::from_static(TOO_MANY_REQUESTS));
+        headers.insert(
+            ERROR_HEADER,
+            HeaderValue::from_static("too_many_concurrent_requests"),
+        );
+        headers.insert(OUTCOME_HEADER, HeaderValue::from_static(NOT_EXECUTED));
     } else if is_browser {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
         headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));

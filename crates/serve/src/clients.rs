@@ -18,8 +18,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{
+    descriptors::overflow_limit,
     fair_pool::{Place, Room},
     startup_gate::StartupGate,
 };
@@ -41,6 +43,9 @@ pub struct Clients(Arc<ClientsInner>);
 #[derive(Debug)]
 struct ClientsInner {
     connections: Room,
+    connections_max: usize,
+    /// Permits for connections above the limit.
+    overflow: Arc<Semaphore>,
     requests_max: AtomicUsize,
     requests: AtomicUsize,
     by_address: Mutex<HashMap<IpAddr, Weak<Client>>>,
@@ -93,6 +98,8 @@ impl Clients {
     pub fn new(connections_max: usize, requests_max: usize) -> Clients {
         Clients(Arc::new(ClientsInner {
             connections: Room::new(connections_max, Duration::ZERO),
+            connections_max,
+            overflow: Arc::new(Semaphore::new(overflow_limit(connections_max))),
             requests_max: AtomicUsize::new(requests_max),
             requests: AtomicUsize::new(0),
             by_address: Mutex::default(),
@@ -120,7 +127,7 @@ impl Clients {
         self.0.accepted.load(Relaxed)
     }
 
-    /// Connections rejected so far because there were too many.
+    /// Connections rejected or delayed so far because there were too many.
     #[must_use]
     pub fn connections_refused(&self) -> u64 {
         self.0.connections_refused.load(Relaxed)
@@ -151,6 +158,21 @@ impl Clients {
             has_spoken: AtomicBool::new(false),
             requests: AtomicUsize::new(0),
         }))
+    }
+
+    /// Adds a connection if no other one has to be closed for it. Waiting clients ask so often that
+    /// they would otherwise evict a busy client between two of its calls.
+    pub(crate) fn connect_if_free(&self, address: IpAddr) -> Option<Arc<Connection>> {
+        if self.connections() >= self.0.connections_max {
+            return None;
+        }
+        self.connect(address)
+    }
+
+    /// Waits until another connection may be open above the limit.
+    pub(crate) async fn overflow_permit(&self) -> OwnedSemaphorePermit {
+        let permit = self.0.overflow.clone().acquire_owned().await;
+        permit.expect("the semaphore is never closed")
     }
 
     fn client(&self, address: IpAddr) -> Arc<Client> {

@@ -6,6 +6,14 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 const APPLE_OPEN_MAX: u64 = 10_240;
 /// Ordinary use can exhaust a connection limit below this one.
 const FEW_CONNECTIONS: usize = 512;
+/// Bounds for the connections that are open above the limit, to wait or to be refused.
+const OVERFLOW_MIN: usize = 4;
+const OVERFLOW_MAX: usize = 32;
+
+/// How many connections can be open above a connection limit.
+pub(crate) fn overflow_limit(connections_max: usize) -> usize {
+    (connections_max / 8).clamp(OVERFLOW_MIN, OVERFLOW_MAX)
+}
 
 /// Raises this process's limit on open files to the maximum that the system allows, and returns it.
 pub fn raise_open_files() -> usize {
@@ -43,6 +51,7 @@ impl FileBudget {
     #[must_use]
     pub fn connection_limit(self, files_max: usize) -> usize {
         let possible = files_max.saturating_sub(self.reserved) / self.per_connection;
+        let possible = possible.saturating_sub(overflow_limit(possible));
         let connections = possible.min(self.connections_max).max(1);
 
         if connections < self.connections_max.min(FEW_CONNECTIONS) {
@@ -68,6 +77,6 @@ mod tests {
             reserved: 24,
         };
         let limits = [16, 1024, usize::MAX].map(|files| budget.connection_limit(files));
-        assert_eq!(limits, [1, 500, 1000]);
+        assert_eq!(limits, [1, 500 - OVERFLOW_MAX, 1000]);
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! | resource | who is evicted or rejected |
 //! | --- | --- |
-//! | connections | the client with the most connections: first one without a request so far, then the one that has been idle for longest; never one with requests in progress |
+//! | connections | the client with the most connections: first one without a request so far, then the one that has been idle for longest; never one with requests in progress; if there is none, see `overflow` |
 //! | concurrent requests | a client that already has as many as are left free gets an error |
 //! | bytes that the service counts in a [`Room`] | the client that holds most, beginning with what has been stalled for longest |
 //!
@@ -19,9 +19,11 @@ mod bind;
 mod clients;
 mod descriptors;
 mod fair_pool;
+mod frames;
 mod linger;
 mod listener;
 mod outbox;
+mod overflow;
 mod sending;
 mod shutdown;
 mod sniff;
@@ -53,10 +55,10 @@ use hyper_util::{
 };
 use kv_process::panics::contained;
 use kv_tls::{AnyStream, PeerCertificate, ServerTls, begins_tls};
-use tokio::{io::AsyncWriteExt, net::TcpStream, task::JoinSet};
+use tokio::{net::TcpStream, sync::OwnedSemaphorePermit, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use answer::{Answer, AnyBody, BoxError, TOO_MANY_CONNECTIONS, too_many_requests};
+use answer::{Answer, AnyBody, BoxError, too_many_requests};
 #[cfg(any(test, feature = "fuzzing"))]
 pub use authority::fuzz;
 use authority::{AnyAuthority, PAYLOAD_BYTES_MAX};
@@ -82,7 +84,7 @@ pub mod internals {
         clients::set_startup_gate,
         descriptors::FileBudget,
         shutdown::shutdown_deadline,
-        startup_gate::StartupGate,
+        startup_gate::{GateAction, GatePolicy, StartupGate},
     };
 }
 
@@ -216,21 +218,17 @@ impl Port {
                         }
                     },
                 };
-                match self.clients.connect(address.ip()) {
-                    Some(connection) => {
-                        let served = self
-                            .clone()
-                            .connection(stream, address, connection, connect.clone());
-                        connections.spawn(contained(served));
-                    }
-                    None => {
-                        // Only some rejections are logged, because clients retry quickly.
-                        let rejected = self.clients.connections_refused();
-                        if rejected == 1 || rejected.is_multiple_of(1000) {
-                            tracing::warn!(client = %address, rejected, "rejected a client: too many connections");
-                        }
-                        turn_away(stream).await;
-                    }
+
+                let port = self.clone();
+                if let Some(connection) = self.clients.connect(address.ip()) {
+                    connections.spawn(contained(port.connection(
+                        stream,
+                        address,
+                        connection,
+                        connect.clone(),
+                    )));
+                } else if let Some(permit) = self.enter_overflow(address).await {
+                    connections.spawn(contained(port.overflow(stream, address, permit, connect.clone())));
                 }
             }
             drop(listener);
@@ -254,24 +252,84 @@ impl Port {
         connection: Arc<Connection>,
         connect: Connect,
     ) {
-        let watched = connection.clone();
+        let serve = async {
+            match self.handshake(stream, address).await? {
+                Some((stream, sender)) => self.speak_http(stream, connection.clone(), connect(sender)).await,
+                None => Ok(()),
+            }
+        };
+        self.supervise(address, &connection, Box::pin(serve)).await;
+    }
+
+    /// Waits until a connection above the limit can be handled; `None` if the port stops. Later
+    /// connections stay in the kernel's queue meanwhile.
+    async fn enter_overflow(&self, address: SocketAddr) -> Option<OwnedSemaphorePermit> {
+        // Only some rejections are logged, because clients retry quickly.
+        let rejected = self.clients.connections_refused();
+        if rejected == 1 || rejected.is_multiple_of(1000) {
+            tracing::warn!(client = %address, rejected, "rejected a client: too many connections");
+        }
+
+        self.stop
+            .run_until_cancelled(self.clients.overflow_permit())
+            .await
+    }
+
+    /// Refuses a connection above the limit, or serves it once another one has ended.
+    async fn overflow(
+        self,
+        stream: TcpStream,
+        address: SocketAddr,
+        permit: OwnedSemaphorePermit,
+        connect: Connect,
+    ) {
+        let handshake = tokio::time::timeout(overflow::STEP_TIMEOUT, self.handshake(stream, address));
+        let Ok(Ok(Some((stream, sender)))) = handshake.await else {
+            return;
+        };
+        let admission = overflow::admit_or_refuse(stream, &self.clients, address.ip());
+        let Some(Ok(Some((stream, connection)))) = self.stop.run_until_cancelled(admission).await else {
+            return;
+        };
+
+        // The connection counts as busy at first. Otherwise the next one in the kernel's queue
+        // would evict it before its first request.
+        let busy = connection.begin();
+        drop(permit);
+        let serve = self.speak_http(stream, connection.clone(), connect(sender));
+        let mut serve = pin!(self.supervise(address, &connection, Box::pin(serve)));
+        if tokio::time::timeout(overflow::STEP_TIMEOUT, &mut serve)
+            .await
+            .is_err()
+        {
+            drop(busy);
+            serve.await;
+        }
+    }
+
+    /// Runs a connection until it ends, or has to be closed.
+    async fn supervise(
+        &self,
+        address: SocketAddr,
+        connection: &Connection,
+        serve: BoxFuture<'_, Result<(), BoxError>>,
+    ) {
         let result = tokio::select! {
             biased;
-            result = sending::send(self.speak(stream, address, connection, connect)) => result.unwrap_or(Ok(())),
-            why = watched.given_up(self.timing.first) => Err(why.into()),
+            result = sending::send(serve) => result.unwrap_or(Ok(())),
+            why = connection.given_up(self.timing.first) => Err(why.into()),
         };
         if let Err(error) = result {
             tracing::debug!(%address, %error, "connection ended");
         }
     }
 
-    async fn speak(
+    /// Sets up TLS if the connection uses it. `None` if that fails, or the port stops.
+    async fn handshake(
         &self,
         stream: TcpStream,
         address: SocketAddr,
-        connection: Arc<Connection>,
-        connect: Connect,
-    ) -> Result<(), BoxError> {
+    ) -> io::Result<Option<(AnyStream, Sender)>> {
         let tls = match &self.security {
             Security::Plain => None,
             Security::Tls(tls) => Some(tls),
@@ -286,22 +344,19 @@ impl Port {
             certificate: None,
         };
         let Some(tls) = tls else {
-            return self
-                .speak_http(Box::new(stream), connection, connect(sender))
-                .await;
+            return Ok(Some((Box::new(stream), sender)));
         };
         match self.stop.run_until_cancelled(tls.accept(stream)).await {
-            None => Ok(()),
+            None => Ok(None),
             Some(Ok((stream, certificate))) => {
                 sender.certificate = certificate;
-                self.speak_http(Box::new(stream), connection, connect(sender))
-                    .await
+                Ok(Some((Box::new(stream), sender)))
             }
             // Clients that connect and send nothing, such as port probes.
-            Some(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
+            Some(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
             Some(Err(error)) => {
                 tracing::warn!(client = %address, %error, "TLS handshake failed");
-                Ok(())
+                Ok(None)
             }
         }
     }
@@ -477,17 +532,5 @@ fn respond<F: FnOnce(Response<AnyBody>, Underway) -> Response<Answer>>(
             Ok((answer, underway)) => finish(answer.await, underway),
             Err(refusal) => refusal,
         })
-    }
-}
-
-/// Sends the reason before closing, for clients that can read it.
-async fn turn_away(mut stream: TcpStream) {
-    let said: io::Result<()> = async {
-        stream.try_write(TOO_MANY_CONNECTIONS)?;
-        stream.shutdown().await
-    }
-    .await;
-    if let Err(error) = said {
-        tracing::debug!(%error, "a rejected client had already disconnected");
     }
 }

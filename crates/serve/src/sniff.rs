@@ -43,6 +43,15 @@ pub(crate) async fn sniff<T: AsyncRead + Unpin>(mut stream: T) -> io::Result<Sni
 }
 
 impl<T> Sniffed<T> {
+    /// An HTTP/2 stream from which these first bytes have been read.
+    pub(crate) fn http2(unread: Bytes, stream: T) -> Sniffed<T> {
+        Sniffed {
+            is_http2: true,
+            unread,
+            stream,
+        }
+    }
+
     /// Puts back bytes that have been read.
     pub(crate) fn unread(mut self, bytes: Bytes) -> Sniffed<T> {
         self.unread = [bytes, self.unread].concat().into();

@@ -2,8 +2,8 @@
 //!
 //! gRPC libraries use a connection once the server has sent its SETTINGS frame. Withholding that frame would keep them away, but would also
 //! block the calls that only this server can answer. So about twice a second, a client gets a *visit*: a short window for calls, which ends with
-//! GOAWAY. If the server cannot answer one of those calls yet, a second GOAWAY reports that none was processed, and the library transparently
-//! retries them on another connection.
+//! GOAWAY. If the server cannot answer one of those calls yet, and another replica can, a second GOAWAY reports that none was processed,
+//! and the library transparently retries them on another connection. If no replica can, the service gets the calls and holds them.
 //!
 //! Libraries retry transparently only once. Visits are therefore aligned to the wall clock: when one server rejects a client, its visits to the
 //! others have ended too. With a clock skew above 100 ms, the retry can reach another server that is starting.
@@ -21,13 +21,14 @@ use std::{
 use futures::future::BoxFuture;
 use http::{HeaderMap, Request, Uri};
 use hyper::body::Incoming;
+use kv_proto::internals::hold::CONNECTION_WINDOW_BYTES;
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     sync::Notify,
-    time::sleep,
+    time::{MissedTickBehavior, interval, sleep},
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::sniff::{PREFACE, Sniffed};
 
@@ -48,18 +49,37 @@ const GOAWAY: u8 = 0x7;
 const WINDOW_UPDATE: u8 = 0x8;
 /// The window of a new connection.
 const FIRST_WINDOW_BYTES: u32 = 65_535;
-const LARGEST_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// The debug data of GOAWAY. Libraries show it in their error if the retry fails too.
 const REASON: &[u8] = b"quorate: this node is starting, see /readyz";
 
 type Service<R> = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, R> + Send>;
-type HoldTimeout = dyn Fn(&Uri, &HeaderMap) -> Option<Duration> + Send + Sync;
+
+/// What the gate does with a call that arrives during a visit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GateAction {
+    /// The service can answer it already, and gets it unless its client is sent away.
+    Answer,
+    /// The service gets it at once, because the client repeats it after an error. The service must
+    /// change nothing before the gate has opened.
+    Pass,
+    /// The client is sent away after this time if another replica serves.
+    SendAwayAfter(Duration),
+}
+
+/// What the gate needs to know about the server.
+pub trait GatePolicy: Send + Sync + 'static {
+    /// What to do with a call.
+    fn action(&self, uri: &Uri, headers: &HeaderMap) -> GateAction;
+
+    /// Whether another replica is known to serve.
+    fn is_served_elsewhere(&self) -> BoxFuture<'_, bool>;
+}
 
 /// Holds back HTTP/2 clients until the server is ready.
 #[derive(Clone)]
 pub struct StartupGate {
     opened: CancellationToken,
-    hold_timeout: Arc<HoldTimeout>,
+    policy: Arc<dyn GatePolicy>,
 }
 
 impl fmt::Debug for StartupGate {
@@ -69,14 +89,10 @@ impl fmt::Debug for StartupGate {
 }
 
 impl StartupGate {
-    /// The gate opens permanently when `opened` is cancelled. `hold_timeout` returns how long a call waits for that before its client is sent away,
-    /// or `None` if the service is to answer it.
-    pub fn new(
-        opened: CancellationToken,
-        hold_timeout: impl Fn(&Uri, &HeaderMap) -> Option<Duration> + Send + Sync + 'static,
-    ) -> StartupGate {
-        let hold_timeout = Arc::new(hold_timeout);
-        StartupGate { opened, hold_timeout }
+    /// The gate opens permanently when `opened` is cancelled.
+    pub fn new(opened: CancellationToken, policy: impl GatePolicy) -> StartupGate {
+        let policy = Arc::new(policy);
+        StartupGate { opened, policy }
     }
 
     pub(crate) fn is_open(&self) -> bool {
@@ -123,7 +139,7 @@ fn until_next_visit(now: Duration) -> Duration {
 /// The latter two also wait for SETTINGS, but try one server at a time, and retry calls that were refused. All their releases ask for the
 /// largest window.
 fn is_exempt(bytes: &[u8]) -> bool {
-    let largest = (LARGEST_WINDOW_BYTES - FIRST_WINDOW_BYTES).to_be_bytes();
+    let largest = (CONNECTION_WINDOW_BYTES - FIRST_WINDOW_BYTES).to_be_bytes();
     let mut frames = bytes.get(PREFACE.len()..).unwrap_or_default();
     while let Some((&[high, middle, low, kind, ..], rest)) = frames.split_first_chunk::<FRAME_HEAD_BYTES>() {
         if kind == HEADERS || (kind == WINDOW_UPDATE && rest.starts_with(&largest)) {
@@ -135,7 +151,7 @@ fn is_exempt(bytes: &[u8]) -> bool {
     false
 }
 
-/// A connection whose calls are either all passed to the service, or all repeated elsewhere.
+/// A connection whose waiting calls are either all admitted, or all repeated elsewhere.
 pub(crate) struct Visit {
     gate: StartupGate,
     calls: Arc<Calls>,
@@ -147,10 +163,12 @@ struct Calls {
     arrived: Notify,
     /// The shortest hold timeout of the calls that the server cannot answer yet.
     hold_timeout: Mutex<Option<Duration>>,
+    /// The calls that the service has got at once, and has not answered yet.
+    passed: TaskTracker,
 }
 
 impl Visit {
-    /// Keeps all calls from `service` until they are admitted.
+    /// Keeps calls from `service` until they are admitted.
     pub(crate) fn guard<R: 'static>(&self, service: Service<R>) -> Service<R> {
         let gate = self.gate.clone();
         let calls = self.calls.clone();
@@ -160,10 +178,16 @@ impl Visit {
             if admitted.is_cancelled() {
                 return service.lock()(request);
             }
-            if let Some(hold_timeout) = (gate.hold_timeout)(request.uri(), request.headers()) {
-                let mut least = calls.hold_timeout.lock();
-                *least = Some(least.map_or(hold_timeout, |least| least.min(hold_timeout)));
+
+            match gate.policy.action(request.uri(), request.headers()) {
+                GateAction::Answer => {}
+                GateAction::Pass => return Box::pin(calls.passed.track_future(service.lock()(request))),
+                GateAction::SendAwayAfter(timeout) => {
+                    let mut least = calls.hold_timeout.lock();
+                    *least = Some(least.map_or(timeout, |least| least.min(timeout)));
+                }
             }
+
             calls.arrived.notify_one();
             let service = service.clone();
             let admitted = admitted.clone();
@@ -175,26 +199,45 @@ impl Visit {
         })
     }
 
-    /// Cancels `over` when the client may begin no more calls. Returns only if it has to be sent away: then no call has reached the service, or
-    /// ever will.
+    /// Cancels `over` when the client may begin no more calls. Returns only if it has to be sent
+    /// away: then none of its calls has been executed, or ever will be.
     pub(crate) async fn sends_away(&self, over: &CancellationToken) {
-        let times_out = async {
-            sleep(VISIT).await;
-            over.cancel();
-            sleep(GRACE).await;
-            // The first call of a distant or busy client can be late.
-            self.calls.arrived.notified().await;
-            let Some(hold_timeout) = *self.calls.hold_timeout.lock() else {
-                return false;
-            };
-            // Whole periods, so that the wait does not end during a visit.
-            sleep(PERIOD * hold_timeout.div_duration_f32(PERIOD) as u32).await;
-            true
-        };
-        if self.gate.opened.run_until_cancelled(times_out).await != Some(true) {
+        let decision = self
+            .gate
+            .opened
+            .run_until_cancelled(self.should_send_away(over))
+            .await;
+
+        // Checked last, because a call that was passed can be executed as soon as the gate opens.
+        if decision != Some(true) || self.gate.is_open() {
             self.admitted.cancel();
             pending().await
         }
+    }
+
+    async fn should_send_away(&self, over: &CancellationToken) -> bool {
+        sleep(VISIT).await;
+        over.cancel();
+        sleep(GRACE).await;
+
+        // Whole periods from now, so that the wait does not end during a visit.
+        let mut periods = interval(PERIOD);
+        periods.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let began = periods.tick().await;
+
+        // The first call of a distant or busy client can be late.
+        self.calls.arrived.notified().await;
+        let Some(hold_timeout) = *self.calls.hold_timeout.lock() else {
+            return false;
+        };
+        if !self.gate.policy.is_served_elsewhere().await {
+            return false;
+        }
+
+        while began.elapsed() + PERIOD <= hold_timeout || !self.calls.passed.is_empty() {
+            periods.tick().await;
+        }
+        true
     }
 }
 

@@ -343,3 +343,23 @@ async fn a_client_can_finish_sending_a_request_that_was_answered_early() {
         stream.write_all(b"part").await.unwrap();
     }
 }
+
+#[tokio::test]
+async fn all_http2_clients_above_the_limit_are_served_in_turn() {
+    let clients = Clients::new(1, 100);
+    let address = start(&clients).await;
+    let mut busy = TcpStream::connect(address).await.unwrap();
+    says(&mut busy, b"GET /hold HTTP/1.1\r\nhost: server.test\r\n\r\n").await;
+
+    // Four are accepted above the limit, one waits for a permit, and one is in the kernel's queue.
+    let calls =
+        [(); 6].map(|()| tokio::spawn(async move { ask(&http2(address).await, request("/echo")).await }));
+    while clients.connections_refused() < 5 {
+        tokio::task::yield_now().await;
+    }
+    drop(busy);
+
+    for call in calls {
+        assert_eq!(call.await.unwrap().unwrap(), "0");
+    }
+}

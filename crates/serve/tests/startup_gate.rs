@@ -13,16 +13,35 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::FutureExt;
+use futures::{FutureExt, future::BoxFuture};
 use h2::client::{ResponseFuture, SendRequest};
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response, Uri};
 use http_body_util::Empty;
 use kv_serve::{
     Clients, Port, Security, Timing,
-    internals::{StartupGate, set_startup_gate},
+    internals::{GateAction, GatePolicy, StartupGate, set_startup_gate},
 };
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
+
+struct Policy {
+    is_served_elsewhere: bool,
+}
+
+impl GatePolicy for Policy {
+    fn action(&self, uri: &Uri, _: &HeaderMap) -> GateAction {
+        match uri.path() {
+            "/data" => GateAction::SendAwayAfter(Duration::ZERO),
+            "/patient" => GateAction::SendAwayAfter(Duration::from_secs(3600)),
+            "/repeated" | "/held" => GateAction::Pass,
+            _ => GateAction::Answer,
+        }
+    }
+
+    fn is_served_elsewhere(&self) -> BoxFuture<'_, bool> {
+        std::future::ready(self.is_served_elsewhere).boxed()
+    }
+}
 
 /// A server that cannot answer `/data` and `/patient` yet.
 struct Starting {
@@ -33,6 +52,13 @@ struct Starting {
 
 impl Starting {
     async fn start() -> Starting {
+        Starting::with_policy(Policy {
+            is_served_elsewhere: true,
+        })
+        .await
+    }
+
+    async fn with_policy(policy: Policy) -> Starting {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let server = Starting {
             address: listener.local_addr().unwrap(),
@@ -40,11 +66,7 @@ impl Starting {
             served: Arc::default(),
         };
         let clients = Clients::new(100, 100);
-        let gate = StartupGate::new(server.opened.clone(), |uri, _| match uri.path() {
-            "/data" => Some(Duration::ZERO),
-            "/patient" => Some(Duration::from_secs(3600)),
-            _ => None,
-        });
+        let gate = StartupGate::new(server.opened.clone(), policy);
         set_startup_gate(&clients, gate);
         let port = Port {
             security: Security::Plain,
@@ -55,11 +77,19 @@ impl Starting {
             drain_timeout: Duration::ZERO,
         };
         let served = server.served.clone();
+        let opened = server.opened.clone();
         tokio::spawn(port.serve(listener, move |_| {
             let served = served.clone();
-            move |_| {
+            let opened = opened.clone();
+            move |request: Request<hyper::body::Incoming>| {
                 served.fetch_add(1, SeqCst);
-                std::future::ready(Response::new(Empty::<Bytes>::new()))
+                let opened = opened.clone();
+                async move {
+                    if request.uri().path() == "/held" {
+                        opened.cancelled().await;
+                    }
+                    Response::new(Empty::<Bytes>::new())
+                }
             }
         }));
         server
@@ -117,4 +147,35 @@ async fn a_patient_call_is_answered_once_the_server_is_ready() {
     assert_eq!(server.served.load(SeqCst), 0);
     server.opened.cancel();
     assert_eq!(patient.await.unwrap().status(), 200);
+}
+
+#[tokio::test]
+async fn no_client_is_sent_away_unless_another_replica_serves() {
+    let server = Starting::with_policy(Policy {
+        is_served_elsewhere: false,
+    })
+    .await;
+    let [response] = server.visit(["/data"]).await;
+    assert_eq!(response.await.unwrap().status(), 200);
+}
+
+#[tokio::test]
+async fn a_call_that_its_client_repeats_does_not_wait_for_the_others_on_its_connection() {
+    let server = Starting::start().await;
+    let [_patient, repeated] = server.visit(["/patient", "/repeated"]).await;
+    assert_eq!(repeated.await.unwrap().status(), 200);
+}
+
+#[tokio::test]
+async fn no_client_is_sent_away_while_the_service_holds_one_of_its_calls() {
+    let server = Starting::start().await;
+    let responses = server.visit(["/held", "/data"]).await;
+    // By then, the first visit has ended.
+    let [later] = server.visit(["/data"]).await;
+    later.await.unwrap_err();
+
+    server.opened.cancel();
+    for response in responses {
+        assert_eq!(response.await.unwrap().status(), 200);
+    }
 }

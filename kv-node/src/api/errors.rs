@@ -4,10 +4,11 @@
 //! that etcd does not have begin with `quorate:`. An error with an unknown outcome never looks like one that is
 //! safe to retry.
 
-use http::StatusCode;
+use http::{HeaderMap, HeaderValue, StatusCode};
 use kv_core::{AuthError, StandbyError};
+use kv_proto::internals::{ERROR_HEADER, NOT_EXECUTED, OUTCOME_HEADER, UNKNOWN_OUTCOME, messages};
 use kv_store::{EngineError, ReadError, StoreFault};
-use tonic::{Code, Status};
+use tonic::{Code, Status, metadata::MetadataMap};
 
 use crate::{
     cluster::membership::changes::ChangeError,
@@ -17,6 +18,7 @@ use crate::{
 };
 
 mod cluster;
+pub(crate) mod transport;
 
 pub(crate) use cluster::UpkeepError;
 
@@ -89,6 +91,9 @@ pub enum ApiError {
     /// The response does not have the type that belongs to the command.
     #[error("unexpected type of response")]
     WrongAnswer,
+    /// A call has failed after one of its earlier steps was executed.
+    #[error(transparent)]
+    AfterWrite(Box<ApiError>),
 }
 
 impl From<ReadError> for ApiError {
@@ -156,7 +161,7 @@ pub struct Row {
     pub code: Code,
     /// HTTP status in the REST API.
     pub http: StatusCode,
-    /// Machine-readable name in the REST API.
+    /// Machine-readable name in the REST API and in the metadata of gRPC.
     pub name: &'static str,
     /// The text; etcd's if it has one.
     pub message: &'static str,
@@ -220,14 +225,14 @@ impl ApiError {
                 Code::Unavailable,
                 Http::SERVICE_UNAVAILABLE,
                 "catching_up",
-                "quorate: this node is catching up, try again or use another one",
+                messages::CATCHING_UP,
             ),
             // The only error after which all releases of etcd's Go client repeat a write.
             ApiError::NoConnection => row(
                 Code::Unavailable,
                 Http::SERVICE_UNAVAILABLE,
                 "no_connection",
-                "there is no connection available",
+                messages::NO_CONNECTION,
             ),
             // The two login errors avoid etcd's texts: its client library logs in for every stream, and ends a watch permanently on them.
             ApiError::Login(_) => row(
@@ -240,7 +245,7 @@ impl ApiError {
                 Code::Unavailable,
                 Http::TOO_MANY_REQUESTS,
                 "too_many_logins",
-                "quorate: too many logins at once, try again",
+                messages::TOO_MANY_LOGINS,
             ),
             ApiError::Password(PasswordError::Unavailable) => row(
                 Code::Internal,
@@ -275,7 +280,7 @@ impl ApiError {
                 Code::Unimplemented,
                 Http::NOT_IMPLEMENTED,
                 "sorted_stream",
-                "RangeStream does not support custom sort orders",
+                messages::SORTED_STREAM,
             ),
             ApiError::NotElected => row(
                 Code::Unknown,
@@ -290,7 +295,17 @@ impl ApiError {
                 "election: no leader",
             ),
             ApiError::WrongAnswer => WRONG_ANSWER,
+            ApiError::AfterWrite(error) => Row {
+                executed: Executed::Unknown,
+                ..error.row()
+            },
         }
+    }
+
+    /// The same error in a call that has already written something, and so must not be reported as
+    /// not executed.
+    pub(super) fn after_write(self) -> ApiError {
+        ApiError::AfterWrite(Box::new(self))
     }
 }
 
@@ -299,14 +314,11 @@ fn refused(error: kv_core::Error) -> Row {
     use kv_core::Error;
     let invalid = |name, message| row(Code::InvalidArgument, Http::BAD_REQUEST, name, message);
     match error {
-        Error::EmptyKey => invalid("empty_key", "etcdserver: key is not provided"),
+        Error::EmptyKey => invalid("empty_key", messages::EMPTY_KEY),
         Error::ValueProvided => invalid("value_provided", "etcdserver: value is provided"),
         Error::LeaseProvided => invalid("lease_provided", "etcdserver: lease is provided"),
-        Error::TooManyOps => invalid(
-            "too_many_operations",
-            "etcdserver: too many operations in txn request",
-        ),
-        Error::DuplicateKey => invalid("duplicate_key", "etcdserver: duplicate key given in txn request"),
+        Error::TooManyOps => invalid("too_many_operations", messages::TOO_MANY_OPERATIONS),
+        Error::DuplicateKey => invalid("duplicate_key", messages::DUPLICATE_KEY),
         Error::InvalidSortOption => invalid("invalid_sort_option", "etcdserver: invalid sort option"),
         Error::KeyNotFound => row(
             Code::InvalidArgument,
@@ -318,7 +330,7 @@ fn refused(error: kv_core::Error) -> Row {
             Code::NotFound,
             Http::NOT_FOUND,
             "lease_not_found",
-            "etcdserver: requested lease not found",
+            messages::LEASE_NOT_FOUND,
         ),
         Error::LeaseExists => row(
             Code::FailedPrecondition,
@@ -331,7 +343,7 @@ fn refused(error: kv_core::Error) -> Row {
             Code::DataLoss,
             Http::INTERNAL_SERVER_ERROR,
             "corrupt",
-            "etcdserver: corrupt cluster",
+            messages::CORRUPT,
         ),
         Error::TooManyAlarms => row(
             Code::ResourceExhausted,
@@ -346,17 +358,12 @@ fn refused(error: kv_core::Error) -> Row {
             "lease_ttl_too_large",
             "etcdserver: too large lease TTL",
         ),
-        Error::Compacted => row(
-            Code::OutOfRange,
-            Http::GONE,
-            "compacted",
-            "etcdserver: mvcc: required revision has been compacted",
-        ),
+        Error::Compacted => row(Code::OutOfRange, Http::GONE, "compacted", messages::COMPACTED),
         Error::FutureRevision => row(
             Code::OutOfRange,
             Http::BAD_REQUEST,
             "future_revision",
-            "etcdserver: mvcc: required revision is a future revision",
+            messages::FUTURE_REVISION,
         ),
         Error::Auth(error) => auth(error),
         Error::Standby(error) => standby(error),
@@ -378,7 +385,7 @@ fn standby(error: StandbyError) -> Row {
             Code::FailedPrecondition,
             Http::SERVICE_UNAVAILABLE,
             "not_promoted",
-            "quorate: this cluster is a standby: it can be used once it has been promoted",
+            messages::NOT_PROMOTED,
         ),
         StandbyError::NotStandby => conflict("not_standby", "quorate: this cluster is not a standby"),
         StandbyError::NotEmpty => conflict(
@@ -404,19 +411,12 @@ fn auth(error: AuthError) -> Row {
     let conflict = |name, message| row(Code::FailedPrecondition, Http::CONFLICT, name, message);
     let unauthorized = |code, name, message| row(code, Http::UNAUTHORIZED, name, message);
     match error {
-        AuthError::RootUserMissing => conflict("root_user_not_exist", "etcdserver: root user does not exist"),
-        AuthError::RootRoleMissing => conflict(
-            "root_role_not_exist",
-            "etcdserver: root user does not have root role",
-        ),
+        AuthError::RootUserMissing => conflict("root_user_not_exist", messages::ROOT_USER_NOT_EXIST),
+        AuthError::RootRoleMissing => conflict("root_role_not_exist", messages::ROOT_ROLE_NOT_EXIST),
         AuthError::InvalidManagement => {
             invalid("invalid_auth_management", "etcdserver: invalid auth management")
         }
-        AuthError::UserEmpty => unauthorized(
-            Code::InvalidArgument,
-            "user_empty",
-            "etcdserver: user name is empty",
-        ),
+        AuthError::UserEmpty => unauthorized(Code::InvalidArgument, "user_empty", messages::USER_EMPTY),
         AuthError::UserExists => conflict("user_exists", "etcdserver: user name already exists"),
         AuthError::UserNotFound => conflict("user_not_found", "etcdserver: user name not found"),
         AuthError::RoleEmpty => invalid("role_empty", "etcdserver: role name is empty"),
@@ -434,23 +434,23 @@ fn auth(error: AuthError) -> Row {
             Code::PermissionDenied,
             Http::FORBIDDEN,
             "permission_denied",
-            "etcdserver: permission denied",
+            messages::PERMISSION_DENIED,
         ),
         AuthError::OldRevision => unauthorized(
             Code::InvalidArgument,
             "old_auth_revision",
-            "etcdserver: revision of auth store is old",
+            messages::OLD_AUTH_REVISION,
         ),
-        AuthError::NotEnabled => conflict("auth_not_enabled", "etcdserver: authentication is not enabled"),
+        AuthError::NotEnabled => conflict("auth_not_enabled", messages::AUTH_NOT_ENABLED),
         AuthError::Failed => unauthorized(
             Code::InvalidArgument,
             "authentication_failed",
-            "etcdserver: authentication failed, invalid user ID or password",
+            messages::AUTHENTICATION_FAILED,
         ),
         AuthError::InvalidToken => unauthorized(
             Code::Unauthenticated,
             "invalid_auth_token",
-            "etcdserver: invalid auth token",
+            messages::INVALID_AUTH_TOKEN,
         ),
     }
 }
@@ -500,13 +500,13 @@ const REQUEST_TOO_LARGE: Row = row(
     Code::InvalidArgument,
     StatusCode::PAYLOAD_TOO_LARGE,
     "request_too_large",
-    "etcdserver: request is too large",
+    messages::REQUEST_TOO_LARGE,
 );
 const NO_SPACE: Row = row(
     Code::ResourceExhausted,
     StatusCode::INSUFFICIENT_STORAGE,
     "no_space",
-    "etcdserver: mvcc: database space exceeded",
+    messages::NO_SPACE,
 );
 const WRONG_ANSWER: Row = Row {
     code: Code::Internal,
@@ -519,7 +519,7 @@ const NO_LEADER: Row = row(
     Code::Unavailable,
     StatusCode::SERVICE_UNAVAILABLE,
     "no_leader",
-    "etcdserver: no leader",
+    messages::NO_LEADER,
 );
 const STOPPED: Row = row(
     Code::Unavailable,
@@ -531,19 +531,39 @@ const TOO_MANY_REQUESTS: Row = row(
     Code::ResourceExhausted,
     StatusCode::TOO_MANY_REQUESTS,
     "too_many_requests",
-    "etcdserver: too many requests",
+    messages::TOO_MANY_REQUESTS,
 );
+
+impl Row {
+    /// Adds the identifier and the outcome to the metadata of a gRPC error.
+    fn add_metadata(&self, metadata: &mut HeaderMap) {
+        let outcome = match self.executed {
+            Executed::No => NOT_EXECUTED,
+            Executed::Unknown => UNKNOWN_OUTCOME,
+        };
+        metadata.insert(ERROR_HEADER, HeaderValue::from_static(self.name));
+        metadata.insert(OUTCOME_HEADER, HeaderValue::from_static(outcome));
+    }
+}
+
+impl From<Row> for Status {
+    fn from(row: Row) -> Status {
+        let mut metadata = HeaderMap::new();
+        row.add_metadata(&mut metadata);
+        Status::with_metadata(row.code, row.message, MetadataMap::from_headers(metadata))
+    }
+}
 
 impl From<ApiError> for Status {
     fn from(error: ApiError) -> Status {
-        let row = error.row();
-        Status::new(row.code, row.message)
+        error.row().into()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use kv_core::Error;
+    use kv_proto::internals::ErrorCode;
 
     use super::*;
 
@@ -706,6 +726,24 @@ mod tests {
             );
             let retried_by_proxies = row.http == StatusCode::SERVICE_UNAVAILABLE;
             assert!(!(retried_by_proxies && may_have_been_executed), "{error:?}");
+        }
+    }
+
+    #[test]
+    fn statuses_carry_the_name_and_the_outcome() {
+        for error in all() {
+            let row = error.row();
+            assert_eq!(
+                ErrorCode::from_name(row.name),
+                ErrorCode::from_message(row.message)
+            );
+
+            let metadata = Status::from(error).metadata().clone().into_headers();
+            assert_eq!(metadata["quorate-error"], row.name);
+            assert_eq!(
+                metadata["quorate-outcome"],
+                row.executed.as_str().replace(' ', "-")
+            );
         }
     }
 }

@@ -120,7 +120,7 @@ pub(crate) async fn fetch_summary(
     fetch_report(client, cluster_id, url, limit).await.ok()??.log
 }
 
-async fn fetch_report(
+pub(super) async fn fetch_report(
     client: &ControlClient,
     cluster_id: u64,
     url: &str,

@@ -14,6 +14,7 @@
 //! | `fencing` | finds out whether `recover` has replaced this cluster |
 //! | `duplicates` | keeps a copy of a member from displacing it |
 //! | `log_survey` | exchanges log summaries, to detect forks |
+//! | `quorum_check` | tells a starting node whether the other members serve |
 //! | `peer_repair` | fetches the records of damaged blocks from other members |
 //! | `releases`, `versions` | the version of the protocol that all members speak |
 //! | `status` | members and their state, as clients and probes see them |
@@ -29,6 +30,7 @@ pub(crate) mod membership;
 pub(crate) mod monitor;
 pub(crate) mod peer_repair;
 pub(crate) mod probe;
+pub(crate) mod quorum_check;
 pub(crate) mod releases;
 pub(crate) mod status;
 mod versions;

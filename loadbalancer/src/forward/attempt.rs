@@ -9,9 +9,10 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE, UPGRADE};
 use http::request::Parts;
 use http::uri::Scheme;
 use http::{HeaderValue, Method, Response, StatusCode, Version};
-use kv_proto::Method as Rpc;
+use kv_proto::internals::retry::{is_open_ended, method_at, retry_rule};
 use tokio_util::sync::CancellationToken;
 
+use super::hold::Hold;
 use super::streams;
 use crate::answer::Style;
 use crate::backend::{Backend, Kind};
@@ -23,25 +24,6 @@ use crate::replay::{Progress, Replay, ReplayBody};
 use crate::resend;
 use crate::upstream::{Failure, Reuse, open_tunnel};
 use crate::visitor::Visitor;
-
-/// Calls that change nothing, although they are POST requests.
-const READ_ONLY: [Rpc; 4] = [Rpc::Range, Rpc::Status, Rpc::HashKV, Rpc::MemberList];
-
-/// Whether the request only reads, so that it can safely be executed twice.
-pub(crate) fn is_read_only(parts: &Parts) -> bool {
-    match parts.method {
-        Method::GET | Method::HEAD | Method::OPTIONS => true,
-        Method::POST => {
-            let path = parts.uri.path();
-            let in_gateway = |rpc: &Rpc| {
-                path.strip_prefix("/v3/")
-                    .is_some_and(|path| rpc.gateway_paths().contains(&path))
-            };
-            READ_ONLY.iter().any(|rpc| rpc.path() == path || in_gateway(rpc))
-        }
-        _ => false,
-    }
-}
 
 /// What all attempts to deliver a request have in common.
 pub(crate) struct Attempt<'a> {
@@ -59,6 +41,8 @@ pub(crate) struct Attempt<'a> {
     pub is_open_ended: bool,
     /// Whether the last backend may have executed the request on a connection that was then replaced.
     pub has_lost_connection: bool,
+    /// Set for a call that waits while no node can serve it.
+    pub hold: Option<Hold>,
     /// The service's own timeout for the head of the response.
     timeout: Option<Duration>,
 }
@@ -72,7 +56,18 @@ impl<'a> Attempt<'a> {
         style: Style,
         end_streams: &'a CancellationToken,
     ) -> Self {
-        let is_read_only = is_read_only(parts);
+        let is_for_node = pool.kind == Kind::Node;
+        let method = method_at(parts.uri.path());
+        let is_safe_call =
+            parts.method == Method::POST && method.is_some_and(|method| retry_rule(method).is_safe_to_repeat);
+        let is_read_only = matches!(parts.method, Method::GET | Method::HEAD | Method::OPTIONS)
+            || (is_for_node && is_safe_call && !method.is_some_and(is_open_ended));
+        let allows_resend = if is_for_node {
+            is_safe_call
+        } else {
+            resend::is_allowed(&parts.uri)
+        };
+
         Attempt {
             parts: Cow::Borrowed(parts),
             visitor,
@@ -81,8 +76,11 @@ impl<'a> Attempt<'a> {
             is_grpc: style == Style::Grpc,
             is_websocket: headers::wants_websocket(parts) && replay.progress() == Progress::Complete,
             is_read_only,
-            is_idempotent: is_read_only || (pool.kind == Kind::Web && resend::is_allowed(&parts.uri)),
-            is_open_ended: pool.kind == Kind::Node && streams::is_open_ended_call(parts),
+            is_idempotent: is_read_only || allows_resend,
+            is_open_ended: is_for_node && streams::is_open_ended_call(parts, method),
+            hold: method
+                .filter(|_| is_for_node)
+                .and_then(|method| Hold::begin(method, &parts.headers)),
             has_lost_connection: false,
             timeout: pool.response_timeout(),
         }
@@ -172,10 +170,15 @@ impl<'a> Attempt<'a> {
         body: ReplayBody,
         reuse: Reuse,
     ) -> Result<Response<Source>, Failure> {
-        let request = self
+        let mut request = self
             .forwarded(backend, &body)
             .to_http1(self.is_websocket)
             .map(|()| body);
+        // A WebSocket cannot be repeated once it is open, so the node has to hold its calls.
+        if let Some(hold) = self.hold.filter(|_| !self.is_websocket) {
+            hold.add_headers(request.headers_mut());
+        }
+
         let (mut response, connection) = backend
             .http1
             .send(request, self.replay, reuse, self.timeout)
@@ -211,11 +214,14 @@ impl<'a> Attempt<'a> {
         reuse: Reuse,
     ) -> Result<Response<Source>, Failure> {
         let forwarded = self.forwarded(backend, &body);
-        let head = match (backend.kind, &backend.dial.tls) {
+        let mut head = match (backend.kind, &backend.dial.tls) {
             (Kind::Node, _) => forwarded.to_node(),
             (Kind::Web, None) => forwarded.to_http2(Scheme::HTTP),
             (Kind::Web, Some(_)) => forwarded.to_http2(Scheme::HTTPS),
         };
+        if let Some(hold) = &self.hold {
+            hold.add_headers(head.headers_mut());
+        }
         if backend.kind == Kind::Web && headers::is_too_large(&head) {
             return Err(Failure::TooLarge);
         }

@@ -5,28 +5,15 @@ use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{HeaderMap, Method};
 use kv_proto::Method as Rpc;
+use kv_proto::internals::retry::is_open_ended;
 
 use crate::headers::EVENT_STREAM;
 
-const OPEN_ENDED: [Rpc; 5] = [
-    Rpc::Watch,
-    Rpc::LeaseKeepAlive,
-    Rpc::Observe,
-    Rpc::Lock,
-    Rpc::Campaign,
-];
 const HEALTH_WATCH: &str = "/grpc.health.v1.Health/Watch";
 
 /// Whether a call to a node can last indefinitely, over gRPC or through the JSON gateway.
-pub(super) fn is_open_ended_call(request: &Parts) -> bool {
-    let path = request.uri.path();
-    // The prefix of the gateway can also be `/v3beta` or `/v3alpha`.
-    let gateway_path = path.strip_prefix("/v3").and_then(|rest| rest.split_once('/'));
-
-    path == HEALTH_WATCH
-        || OPEN_ENDED.iter().any(|rpc| {
-            rpc.path() == path || gateway_path.is_some_and(|(_, rest)| rpc.gateway_paths().contains(&rest))
-        })
+pub(super) fn is_open_ended_call(request: &Parts, method: Option<Rpc>) -> bool {
+    method.is_some_and(is_open_ended) || request.uri.path() == HEALTH_WATCH
 }
 
 /// Whether a response is a subscription to server-sent events. Events in response to a POST are its result, and end.

@@ -20,7 +20,7 @@ use crate::backend::Kind;
 use crate::body::ProxyBody;
 use crate::cache::{Asked, Cache, Recorded, Slot};
 use crate::error_page::Advice;
-use crate::forward::{self, Attempt, deliver, is_read_only};
+use crate::forward::{self, Attempt, deliver};
 use crate::headers;
 use crate::pool::Pool;
 use crate::redirect::{to_https, to_https_at};
@@ -246,6 +246,7 @@ impl Proxy {
 
         let body = Replay::new(body, parts.version);
         let attempt = Attempt::new(pool, parts, visitor, &body, style, &self.end_streams);
+        let is_read_only = attempt.is_read_only;
         let mut served = None;
         let mut response = match deliver(pool, attempt, &mut served).await {
             Ok(mut response) => {
@@ -263,7 +264,7 @@ impl Proxy {
                 if let Some(slot) = slot {
                     slot.failed(error);
                 }
-                pool.totals.count(error, is_read_only(parts));
+                pool.totals.count(error, is_read_only);
                 Box::pin(self.undelivered(error, parts, &body, style))
                     .await
                     .map(Recorded::not)

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use h2::client::SendRequest;
 use h2::{Ping, PingPong};
+use kv_proto::internals::hold::CONNECTION_WINDOW_BYTES;
 use kv_tls::{Alpn, heard};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -26,8 +27,6 @@ use crate::protocol::Protocol;
 const STREAM_WINDOW_BYTES: u32 = 128 << 10;
 /// Streams per connection, unless the backend allows fewer.
 const STREAMS_MAX: usize = 4096;
-/// Flow-control window of a connection: the maximum in HTTP/2.
-const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 const _: () = assert!(STREAMS_MAX * (STREAM_WINDOW_BYTES as usize) < CONNECTION_WINDOW_BYTES as usize);
 /// Requests per connection to a web server, as in nginx. After one more, Hypercorn closes the connection with all requests in progress.
 const WEB_REQUESTS_MAX: usize = 1000;

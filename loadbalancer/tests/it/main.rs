@@ -7,6 +7,7 @@ mod cache;
 mod checks;
 mod connections;
 mod discovery;
+mod hold;
 mod http2;
 mod lifecycle;
 mod limits;

@@ -1,190 +1,146 @@
-//! Keeps clients away from a node until it has caught up, so that they use the other members.
+//! Holds or refuses requests until a node has caught up.
 //!
-//! etcd accepts no connections until then. A node does, because it answers probes and reports its state.
-//! Connections from gRPC libraries are only kept briefly ([`StartupGate`]), and calls that they would not
-//! repeat after an error are sent back unprocessed. Other calls are rejected before they are executed, in the
-//! way that makes each kind of client try another member. The error depends on the client: etcd's Go client
-//! retries a write after only one specific error message, and our earlier releases after others.
+//! etcd accepts no connections until then. A node does, because it answers probes and reports its
+//! state. [`HoldPolicy`] decides how long the calls of etcd's clients wait. The [`StartupGate`]
+//! keeps their connections short, so that they prefer the other members.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock, Weak},
+    time::Duration,
+};
 
 use axum::{Router, extract::Request, response::Response};
-use http::HeaderMap;
-use kv_proto::Method;
-use kv_serve::internals::StartupGate;
+use futures::future::BoxFuture;
+use http::{HeaderMap, Uri};
+use kv_proto::internals::{
+    hold::{Client, HoldPolicy},
+    retry::method_at,
+};
+use kv_serve::internals::{GateAction, GatePolicy, StartupGate};
 use tokio::{
     sync::{SetOnce, watch},
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use super::{
-    ClientPort,
-    admin::probes,
-    gateway,
-    large_responses::admission::time_left,
-    request::{
-        client::Client,
-        leader_wait::LeaderWait,
-        session::{is_for_diagnosis, needs_leader},
-    },
-    web::event_source,
+use super::{ClientPort, admin::probes, gateway, web::event_source};
+use crate::{
+    cluster::quorum_check::QuorumCheck,
+    node::{Node, archiver::empty_cluster},
 };
-use crate::node::{Node, archiver::empty_cluster};
+use need::Need;
 use starting::Obstacle;
 
+mod need;
 mod starting;
 
-/// How long a call waits if its client would try again, and may have further endpoints.
-const BRIEF_WAIT: Duration = Duration::from_millis(50);
-/// How long other gRPC calls wait for the node, because it may be the only endpoint of their client. A restarted node needs less, unless its store is large.
+/// How long a call of our client waits for a node that is about to serve.
+const OWN_CLIENT_WAIT: Duration = Duration::from_millis(50);
+/// How long a restart takes at most, unless the store is large. Calls wait this long if the node
+/// may be the only one that can answer them.
 const START_WAIT: Duration = Duration::from_secs(2);
-
-/// How long a request whose client would not try again waits for a quorum, unless its own deadline is earlier.
-const QUORUM_WAIT_MAX: Duration = Duration::from_secs(60);
+/// How often a held call checks the conditions that no event announces.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Answers on the client port until the node serves clients. Clones share the state.
 #[derive(Clone)]
 pub(crate) struct Admission {
     starting: Router,
     progress: watch::Receiver<String>,
-    started: Arc<SetOnce<(Node, ClientPort)>>,
+    startup: Arc<Startup>,
     opened: CancellationToken,
+    stop: CancellationToken,
 }
 
-/// What a request needs from the node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Need {
-    /// A running node: the request is about this node, so no other could answer it.
-    Node,
-    /// The list of members. Without a leader, the stored one is better than none: it is needed to repair the cluster.
-    Members,
-    /// The stored users, for a login that only shows the state of the cluster.
-    Users,
-    /// The current state of the cluster.
-    Data,
+/// The parts of a node that become available while it starts.
+#[derive(Default)]
+struct Startup {
+    quorum_check: OnceLock<QuorumCheck>,
+    running: SetOnce<(Node, ClientPort)>,
 }
 
-impl Need {
-    fn of_request(path: &str, headers: &HeaderMap) -> Need {
-        if is_for_diagnosis(headers) && method_of(path) == Some(Method::Authenticate) {
-            return Need::Users;
-        }
-        Need::of(path)
+impl Startup {
+    fn node(&self) -> Option<&Node> {
+        self.running.get().map(|(node, _)| node)
     }
 
-    fn of(path: &str) -> Need {
-        match method_of(path) {
-            Some(
-                Method::Status
-                | Method::Defragment
-                | Method::Hash
-                | Method::HashKV
-                | Method::Snapshot
-                | Method::MoveLeader,
-            ) => Need::Node,
-            Some(Method::MemberList) => Need::Members,
-            Some(_) => Need::Data,
-            None if path == "/v1/kv" || path.starts_with("/v1/kv/") => Need::Data,
-            None if matches!(
-                path,
-                "/v1/undo"
-                    | "/v1/revert"
-                    | "/v1/import"
-                    | "/v1/history"
-                    | "/v1/revision"
-                    | "/v1/cluster/changes"
-            ) =>
-            {
-                Need::Data
+    async fn is_served_elsewhere(&self) -> bool {
+        match self.quorum_check.get() {
+            Some(check) => check.finds_other_leader().await,
+            None => false,
+        }
+    }
+}
+
+/// The node counts the connections that pass its gate, so the gate must not keep it alive.
+struct Gate(Weak<Startup>);
+
+impl GatePolicy for Gate {
+    fn action(&self, uri: &Uri, headers: &HeaderMap) -> GateAction {
+        let startup = self.0.upgrade();
+        gate_action(uri.path(), headers, startup.as_deref().and_then(Startup::node))
+    }
+
+    fn is_served_elsewhere(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async {
+            match self.0.upgrade() {
+                Some(startup) => startup.is_served_elsewhere().await,
+                None => false,
             }
-            None => Need::Node,
-        }
-    }
-
-    fn is_met_by(self, node: &Node) -> bool {
-        match self {
-            Need::Node | Need::Users => true,
-            Need::Members => node.leader_fault().is_some() && node.is_listed(),
-            Need::Data => false,
-        }
+        })
     }
 }
 
-/// The method that a path of gRPC or of the JSON gateway calls.
-fn method_of(path: &str) -> Option<Method> {
-    if !gateway::is_path(path) {
-        return Method::of_path(path);
-    }
-    let (_, rest) = path[1..].split_once('/')?;
-    let mut methods = Method::ALL.iter().copied();
-    methods.find(|method| method.gateway_paths().contains(&rest))
-}
+fn gate_action(path: &str, headers: &HeaderMap, node: Option<&Node>) -> GateAction {
+    let need = Need::for_request(path, headers);
+    let policy = HoldPolicy::new(method_at(path), headers);
+    let is_answerable = need == Need::Node || node.is_some_and(|node| need.is_met_by(node));
 
-/// How long a call waits before it is sent back unprocessed. `None` if it gets a response or an error instead.
-fn hold_timeout(path: &str, headers: &HeaderMap, node: Option<&Node>) -> Option<Duration> {
-    let need = Need::of_request(path, headers);
-    if need == Need::Node || node.is_some_and(|node| need.is_met_by(node)) {
-        return None;
+    if is_answerable || !policy.is_grpc || !policy.is_held() {
+        GateAction::Answer
+    } else if policy.is_repeated() {
+        GateAction::Pass
+    } else {
+        // Leave time for the second attempt.
+        GateAction::SendAwayAfter(policy.timeout.map_or(START_WAIT, |left| START_WAIT.min(left / 4)))
     }
-    match Client::of(headers) {
-        // The Go client retries all other calls after an error, and more than once, which helps while all members are starting.
-        Client::EtcdGo => (Method::of_path(path) == Some(Method::RangeStream)).then_some(Duration::ZERO),
-        // Leave time for the client's second attempt.
-        Client::Grpc => Some(time_left(headers).map_or(START_WAIT, |left| START_WAIT.min(left / 4))),
-        Client::Quorate | Client::Http => None,
-    }
-}
-
-/// Until when a request for etcd's API waits at a node that has restarted while there is no quorum. etcd would accept no request meanwhile,
-/// so its clients would wait too. `None` if the request is to be refused at once.
-fn quorum_deadline(node: &Node, path: &str, headers: &HeaderMap) -> Option<Instant> {
-    let is_stream = matches!(
-        Method::of_path(path),
-        Some(Method::Watch | Method::LeaseKeepAlive)
-    );
-    let (client, longest) = match Client::of(headers) {
-        _ if needs_leader(headers) || node.inner.peer_logs.history().is_outvoted() => return None,
-        // The Go client opens streams again without a limit, and has enough attempts for an election.
-        Client::EtcdGo if is_stream || !*node.leaderless().borrow() => return None,
-        Client::EtcdGo => (Client::EtcdGo, node.leader_wait_max()),
-        Client::Grpc => (Client::Grpc, QUORUM_WAIT_MAX),
-        Client::Http if gateway::is_path(path) => (Client::Grpc, QUORUM_WAIT_MAX),
-        Client::Http | Client::Quorate => return None,
-    };
-    Some(LeaderWait::new(client, headers).until(Instant::now(), longest))
 }
 
 impl Admission {
-    /// `progress` describes what the node is waiting for.
-    pub(crate) fn new(progress: watch::Receiver<String>) -> Admission {
+    /// `progress` describes what the node is waiting for. `stop` ends the calls that are held.
+    pub(crate) fn new(progress: watch::Receiver<String>, stop: CancellationToken) -> Admission {
         Admission {
             starting: starting::router(progress.clone()),
             progress,
-            started: Arc::default(),
+            startup: Arc::default(),
             opened: CancellationToken::new(),
+            stop,
         }
     }
 
-    /// From now on, `port` answers the requests that do not need a node that has caught up. Can only be called once.
-    pub(crate) fn start(&self, node: Node, port: ClientPort) {
-        assert!(self.started.set((node, port)).is_ok(), "a node starts once");
+    /// Lets clients be sent to other members. Only the first call has an effect.
+    pub(crate) fn set_quorum_check(&self, check: QuorumCheck) {
+        self.startup.quorum_check.get_or_init(|| check);
     }
 
-    /// Lets in the clients that wait at the gate. The node serves them from now on.
+    /// From now on, `port` answers the requests that do not need a node that has caught up. Can
+    /// only be called once.
+    pub(crate) fn start(&self, node: Node, port: ClientPort) {
+        assert!(
+            self.startup.running.set((node, port)).is_ok(),
+            "a node starts once"
+        );
+    }
+
+    /// Lets in the clients that wait. The node serves them from now on.
     pub(crate) fn open(&self) {
         self.opened.cancel();
     }
 
     /// The gate that holds back clients until [`Admission::open`].
     pub(crate) fn gate(&self) -> StartupGate {
-        // The node counts the connections that pass this gate, so the gate must not keep it alive.
-        let started = Arc::downgrade(&self.started);
-        StartupGate::new(self.opened.clone(), move |uri, headers| {
-            let started = started.upgrade()?;
-            hold_timeout(uri.path(), headers, started.get().map(|(node, _)| node))
-        })
+        StartupGate::new(self.opened.clone(), Gate(Arc::downgrade(&self.startup)))
     }
 
     /// The service of the client port until the node has caught up.
@@ -205,130 +161,169 @@ impl Admission {
         if probes::is_for_peers(request.uri()) {
             return probes::not_found(request).await;
         }
-        let client = Client::of(request.headers());
-        let need = Need::of_request(request.uri().path(), request.headers());
-        let has_choice = need != Need::Node && matches!(client, Client::EtcdGo | Client::Quorate);
-        let start_wait = match client {
-            Client::Http => Duration::ZERO,
-            _ if has_choice => BRIEF_WAIT,
-            _ => START_WAIT,
+
+        let need = Need::for_request(request.uri().path(), request.headers());
+        let policy = HoldPolicy::new(method_at(request.uri().path()), request.headers());
+        let port = if policy.is_held() {
+            self.hold(policy, need).await
+        } else {
+            self.wait_briefly(policy, need).await
         };
-        let Ok((node, port)) = timeout(start_wait, self.started.wait()).await else {
-            if client == Client::Quorate && need == Need::Users {
-                return starting::login_refusal(&self.progress.borrow());
-            }
-            if client != Client::Http || need != Need::Node || gateway::is_path(request.uri().path()) {
-                return starting::refusal(client, request.uri().path(), Obstacle::Starting);
-            }
-            let Ok(response) = self.starting.oneshot(request).await;
-            return response;
+
+        let Some(port) = port else {
+            return self.refuse(request, policy, need).await;
         };
-        let wait = if has_choice {
-            BRIEF_WAIT
+        let Ok(response) = port.clone().oneshot(request).await;
+        response
+    }
+
+    /// Holds a call of one of etcd's clients. Returns the service once it can answer.
+    async fn hold(&self, policy: HoldPolicy, need: Need) -> Option<&ClientPort> {
+        tokio::select! {
+            biased;
+            port = self.until_answerable(need) => port,
+            () = self.stop.cancelled() => None,
+            () = sleep(policy.hold()) => None,
+            () = self.until_served_elsewhere(policy.brief_hold()), if policy.is_repeated() => None,
+        }
+    }
+
+    /// Returns `None` if the node is outvoted, because only an operator can then make it serve.
+    async fn until_answerable(&self, need: Need) -> Option<&ClientPort> {
+        let (node, port) = self.startup.running.wait().await;
+        while !self.opened.is_cancelled() && !need.is_met_by(node) {
+            if node.inner.peer_logs.history().is_outvoted() {
+                return None;
+            }
+            self.opened.run_until_cancelled(sleep(POLL_INTERVAL)).await;
+        }
+        Some(port)
+    }
+
+    async fn until_served_elsewhere(&self, delay: Duration) {
+        sleep(delay).await;
+        while !self.startup.is_served_elsewhere().await {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Lets a probe, a REST request or a call of our client wait for a start that makes progress.
+    async fn wait_briefly(&self, policy: HoldPolicy, need: Need) -> Option<&ClientPort> {
+        let can_go_elsewhere = policy.is_grpc && policy.is_repeated() && need != Need::Node;
+        let start_wait = match policy.is_grpc {
+            true if can_go_elsewhere => OWN_CLIENT_WAIT,
+            true => START_WAIT,
+            false => Duration::ZERO,
+        };
+        let (node, port) = timeout(start_wait, self.startup.running.wait()).await.ok()?;
+
+        let wait = if can_go_elsewhere {
+            OWN_CLIENT_WAIT
         } else {
             node.limits().request_timeout
         };
-        let serves = || async {
-            need.is_met_by(node) || node.serves_by(Instant::now() + wait).await || need.is_met_by(node)
-        };
-        let deadline = quorum_deadline(node, request.uri().path(), request.headers());
-        let gets_leader = || async {
-            match deadline {
-                Some(deadline) if node.leader_fault().is_some() => node.has_leader_by(deadline).await,
-                _ => false,
-            }
-        };
-        let is_admitted = serves().await || (gets_leader().await && serves().await);
-        if !is_admitted {
-            if client == Client::Quorate
-                && let Some(reason) = empty_cluster::failed_check(node).and_then(|check| check.failure)
-            {
-                return starting::refusal_with_reason(starting::no_leader(request.uri().path()), &reason);
-            }
-            let obstacle = node
-                .leader_fault()
-                .map_or(Obstacle::Behind, |_| Obstacle::NoLeader);
-            return starting::refusal(client, request.uri().path(), obstacle);
+        let is_admitted =
+            need.is_met_by(node) || node.serves_by(Instant::now() + wait).await || need.is_met_by(node);
+        is_admitted.then_some(port)
+    }
+
+    async fn refuse(&self, request: Request, policy: HoldPolicy, need: Need) -> Response {
+        let path = request.uri().path();
+        let is_own_call = policy.is_grpc && policy.client == Client::Quorate;
+
+        if need == Need::Node && !policy.is_grpc && !gateway::is_path(path) {
+            let Ok(response) = self.starting.clone().oneshot(request).await;
+            return response;
         }
-        let Ok(response) = port.clone().oneshot(request).await;
-        response
+        if need == Need::Users && is_own_call {
+            return starting::login_refusal(&self.progress.borrow());
+        }
+        let Some(node) = self.startup.node() else {
+            return starting::refusal(policy, path, Obstacle::Starting);
+        };
+
+        if is_own_call && let Some(reason) = empty_cluster::failed_check(node).and_then(|check| check.failure)
+        {
+            return starting::refusal_with_reason(starting::no_leader(path), &reason);
+        }
+        let obstacle = node
+            .leader_fault()
+            .map_or(Obstacle::Behind, |_| Obstacle::NoLeader);
+        starting::refusal(policy, path, obstacle)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use axum::body::Body;
+    use kv_proto::Method;
 
     use super::*;
 
-    #[test]
-    fn only_requests_about_this_node_need_no_data() {
-        for (path, expected) in [
-            ("/etcdserverpb.KV/Put", Need::Data),
-            ("/etcdserverpb.Maintenance/Alarm", Need::Data),
-            ("/v3lockpb.Lock/Lock", Need::Data),
-            ("/v3beta/kv/lease/revoke", Need::Data),
-            ("/v1/kv/a", Need::Data),
-            ("/v1/undo", Need::Data),
-            ("/etcdserverpb.Cluster/MemberList", Need::Members),
-            ("/v3/cluster/member/list", Need::Members),
-            ("/etcdserverpb.Maintenance/Snapshot", Need::Node),
-            ("/v3/maintenance/status", Need::Node),
-            ("/grpc.health.v1.Health/Check", Need::Node),
-            ("/v1/cluster", Need::Node),
-            ("/metrics", Need::Node),
-        ] {
-            assert_eq!(Need::of(path), expected, "{path}");
+    const GRPC: (&str, &str) = ("content-type", "application/grpc");
+    const AGENT: (&str, &str) = ("user-agent", "grpc");
+    const GO: (&str, &str) = ("client-api-version", "3.7");
+
+    fn request(path: &str, headers: &[(&str, &str)]) -> Request {
+        let mut request = Request::builder().uri(path);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
         }
+        request.body(Body::empty()).unwrap()
     }
 
     #[test]
     fn calls_are_sent_back_if_their_client_would_not_repeat_them() {
-        let grpc = ("content-type", "application/grpc");
-        let agent = ("user-agent", "grpc");
-        let go = [grpc, agent, ("client-api-version", "3.7")];
-        let hurried = [grpc, agent, ("grpc-timeout", "2S")];
+        use GateAction::{Answer, Pass, SendAwayAfter};
+
+        let hurried = [GRPC, AGENT, ("grpc-timeout", "2S")];
         for (method, headers, expected) in [
-            (Method::RangeStream, &go[..], Some(Duration::ZERO)),
-            (Method::Put, &go, None),
-            (Method::Put, &[grpc], None),
-            (Method::Put, &[grpc, agent], Some(START_WAIT)),
-            (Method::Watch, &[grpc, agent], Some(START_WAIT)),
-            (Method::MemberList, &hurried, Some(Duration::from_millis(500))),
-            (Method::Snapshot, &[grpc, agent], None),
+            (Method::RangeStream, &[GRPC, GO][..], SendAwayAfter(START_WAIT)),
+            (Method::Put, &[GRPC, GO], Pass),
+            (Method::Put, &[GRPC], Answer),
+            (Method::Put, &[GRPC, AGENT], SendAwayAfter(START_WAIT)),
+            (Method::Watch, &[GRPC, AGENT], SendAwayAfter(START_WAIT)),
+            (
+                Method::MemberList,
+                &hurried,
+                SendAwayAfter(Duration::from_millis(500)),
+            ),
+            (Method::Snapshot, &[GRPC, AGENT], Answer),
         ] {
-            let header = |(name, value): &(&str, &str)| (name.parse().unwrap(), value.parse().unwrap());
-            let headers: HeaderMap = headers.iter().map(header).collect();
-            assert_eq!(
-                hold_timeout(method.path(), &headers, None),
-                expected,
-                "{method:?} {headers:?}"
-            );
+            let request = request(method.path(), headers);
+            let action = gate_action(method.path(), request.headers(), None);
+            assert_eq!(action, expected, "{method:?} {headers:?}");
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn calls_wait_for_a_start_unless_their_client_tries_again() {
-        let admission = Admission::new(watch::channel(String::new()).1);
-        let grpc = ("content-type", "application/grpc");
-        let agent = ("user-agent", "grpc");
-        let go = [grpc, agent, ("client-api-version", "3.5")];
-        for (path, headers, expected) in [
-            ("/livez", &[agent][..], Duration::ZERO),
-            ("/v3/kv/put", &[agent], Duration::ZERO),
-            (Method::Put.path(), &[grpc], BRIEF_WAIT),
-            (Method::Put.path(), &go, BRIEF_WAIT),
-            (Method::Status.path(), &go, START_WAIT),
-            (Method::Put.path(), &[grpc, agent], START_WAIT),
+        let admission = Admission::new(watch::channel(String::new()).1, CancellationToken::new());
+        let deadline = ("grpc-timeout", "30S");
+        for (path, headers, expected_ms) in [
+            ("/livez", &[AGENT][..], 0),
+            ("/v3/kv/put", &[AGENT], 60_000),
+            (Method::Put.path(), &[GRPC], 50),
+            (Method::Put.path(), &[GRPC, GO, deadline], 1_000),
+            (Method::RangeStream.path(), &[GRPC, GO, deadline], 29_900),
+            (Method::Put.path(), &[GRPC, AGENT, deadline], 29_900),
         ] {
-            let request = Request::builder().uri(path);
-            let request = headers
-                .iter()
-                .fold(request, |request, (name, value)| request.header(*name, *value));
             let began = Instant::now();
-            let request = request.body(Body::empty()).unwrap();
-            admission.clone().answer(request).await;
-            assert_eq!(began.elapsed(), expected, "{path} {headers:?}");
+            admission.clone().answer(request(path, headers)).await;
+            assert_eq!(began.elapsed().as_millis(), expected_ms, "{path} {headers:?}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn held_calls_are_refused_when_the_node_stops() {
+        let stop = CancellationToken::new();
+        let admission = Admission::new(watch::channel(String::new()).1, stop.clone());
+        let began = Instant::now();
+
+        let (response, ()) = tokio::join!(admission.answer(request("/v3/kv/put", &[])), async {
+            sleep(START_WAIT).await;
+            stop.cancel();
+        });
+        assert_eq!((response.status().as_u16(), began.elapsed()), (503, START_WAIT));
     }
 }

@@ -7,12 +7,15 @@ use axum::{
     routing::get,
 };
 use http::{HeaderValue, StatusCode, header};
-use kv_proto::Method;
+use kv_proto::{
+    Method,
+    internals::hold::{Client, HoldPolicy},
+};
 use tokio::sync::watch;
 use tonic::{Status, metadata::MetadataValue};
 
 use crate::{
-    api::{admin::console, errors::ApiError, gateway, request::client::Client, web::problem::Problem},
+    api::{admin::console, errors::ApiError, gateway, web::problem::Problem},
     consensus::read_index::ReadBarrierError,
 };
 
@@ -52,21 +55,22 @@ pub(super) fn router(progress: watch::Receiver<String>) -> Router {
 }
 
 /// The response to a request for `path` that is turned away.
-pub(super) fn refusal(client: Client, path: &str, obstacle: Obstacle) -> Response {
+pub(super) fn refusal(policy: HoldPolicy, path: &str, obstacle: Obstacle) -> Response {
     let error = match obstacle {
         Obstacle::Starting | Obstacle::NoLeader => no_leader(path),
         Obstacle::Behind => ApiError::CatchingUp,
     };
-    match client {
-        Client::EtcdGo => Status::from(ApiError::NoConnection).into_http(),
+
+    match policy.client {
+        _ if gateway::is_path(path) => gateway::failure(&error.into()),
+        _ if !policy.is_grpc && obstacle == Obstacle::Starting => is_starting().into_response(),
+        _ if !policy.is_grpc => Problem::from(error).into_response(),
+        _ if policy.needs_no_connection_error() => Status::from(ApiError::NoConnection).into_http(),
         // Earlier releases would not know that a write with another error was not executed.
         Client::Quorate if obstacle == Obstacle::Behind => {
             refusal_with_reason(no_leader(path), error.row().message)
         }
-        Client::Quorate | Client::Grpc => Status::from(error).into_http(),
-        Client::Http if gateway::is_path(path) => gateway::failure(&error.into()),
-        Client::Http if obstacle == Obstacle::Starting => is_starting().into_response(),
-        Client::Http => Problem::from(error).into_response(),
+        _ => Status::from(error).into_http(),
     }
 }
 
@@ -122,7 +126,7 @@ mod tests {
         let progress = watch::Sender::new("waiting for peers".to_owned());
         let request = Request::builder().uri(path).header("content-type", content_type);
         let request = request.body(Body::empty()).unwrap();
-        let router = Admission::new(progress.subscribe()).router();
+        let router = Admission::new(progress.subscribe(), Default::default()).router();
         router.oneshot(request).await.unwrap()
     }
 
@@ -133,7 +137,7 @@ mod tests {
         serde_json::from_slice(&body).unwrap()
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn each_protocol_gets_an_error_in_its_own_form() {
         let rest = body(asked("/v1/kv/a", "").await).await;
         assert_eq!(

@@ -1,6 +1,7 @@
 //! Errors of membership changes and of the Maintenance service.
 
 use http::StatusCode as Http;
+use kv_proto::internals::messages;
 use tonic::Code;
 
 use super::{NO_LEADER, Row, row, unknown};
@@ -83,7 +84,7 @@ fn refused(refusal: Refusal) -> Row {
             Code::Unavailable,
             Http::SERVICE_UNAVAILABLE,
             "unhealthy",
-            "etcdserver: unhealthy cluster",
+            messages::UNHEALTHY,
         ),
         Refusal::TooFewVoters => conflict(
             "too_few_voters",
@@ -96,7 +97,7 @@ pub(super) fn upkeep(error: UpkeepError) -> Row {
     let failed = |name, message| row(Code::FailedPrecondition, Http::CONFLICT, name, message);
     let invalid = |name, message| row(Code::InvalidArgument, Http::BAD_REQUEST, name, message);
     match error {
-        UpkeepError::NotLeader => failed("not_leader", "etcdserver: not leader"),
+        UpkeepError::NotLeader => failed("not_leader", messages::NOT_LEADER),
         UpkeepError::BadTransferee => failed("bad_transferee", "etcdserver: bad leader transferee"),
         UpkeepError::TransferTimedOut => unknown(
             "transfer_timed_out",
@@ -120,13 +121,13 @@ pub(super) fn upkeep(error: UpkeepError) -> Row {
             Code::ResourceExhausted,
             Http::CONFLICT,
             "snapshot_read",
-            "quorate: not all space is free yet: a backup or snapshot is being read",
+            messages::SNAPSHOT_READ,
         ),
         UpkeepError::DiskFull => row(
             Code::ResourceExhausted,
             Http::INSUFFICIENT_STORAGE,
             "disk_full",
-            "quorate: no space left on the disk of this node",
+            messages::DISK_FULL,
         ),
     }
 }

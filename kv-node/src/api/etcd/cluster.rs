@@ -67,8 +67,9 @@ impl ClusterService {
         };
         // Resolve the caller's name for the audit log. The guard has already authorized the call.
         let _ = session.caller().await;
-        let changed = self.0.node().change_members(change, self.0.deadline()).await;
-        let changed = changed.map_err(ApiError::from);
+        let changed = session
+            .with_leader(|| self.0.node().change_members(change.clone(), self.0.deadline()))
+            .await;
         session
             .account()
             .log(method.name(), changed.as_ref().err(), |line| {

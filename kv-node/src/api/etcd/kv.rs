@@ -147,7 +147,7 @@ fn sized<T: Message>(mut response: Response<T>, claim: Claim) -> Response<T> {
 impl Kv for KvService {
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
         let call = self.0.metrics().call(Method::Range);
-        let session = self.0.session(&request);
+        let session = self.0.session(&request).with_method(Method::Range);
         let mut claim = claim(&session, &request);
         let response = call.end(self.range(&session, &mut claim, request.into_inner()).await)?;
         Ok(sized(response, claim))
@@ -155,7 +155,7 @@ impl Kv for KvService {
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
         let call = self.0.metrics().call(Method::Put);
-        let session = self.0.session(&request);
+        let session = self.0.session(&request).with_method(Method::Put);
         call.end(self.put(&session, request.into_inner()).await)
     }
 
@@ -164,7 +164,7 @@ impl Kv for KvService {
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         let call = self.0.metrics().call(Method::DeleteRange);
-        let session = self.0.session(&request);
+        let session = self.0.session(&request).with_method(Method::DeleteRange);
         let mut claim = claim(&session, &request);
         let response = call.end(
             self.delete_range(&session, &mut claim, request.into_inner())
@@ -175,7 +175,7 @@ impl Kv for KvService {
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
         let mut call = self.0.metrics().call(Method::Txn);
-        let session = self.0.session(&request);
+        let session = self.0.session(&request).with_method(Method::Txn);
         let mut claim = claim(&session, &request);
         let result = self
             .txn(&session, &mut claim, &mut call, request.into_inner())
@@ -188,7 +188,7 @@ impl Kv for KvService {
         request: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
         let call = self.0.metrics().call(Method::Compact);
-        let session = self.0.session(&request);
+        let session = self.0.session(&request).with_method(Method::Compact);
         call.end(self.compact(&session, request.into_inner()).await)
     }
 
@@ -199,7 +199,7 @@ impl Kv for KvService {
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
         let call = self.0.metrics().call(Method::RangeStream);
-        let session = self.0.session(&request);
+        let session = self.0.session(&request).with_method(Method::RangeStream);
         let mut claim = claim(&session, &request);
         let mut response = call.end(self.range_stream(session, &mut claim, request.into_inner()).await)?;
         claim.pass_on(response.extensions_mut());

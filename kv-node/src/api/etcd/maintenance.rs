@@ -17,6 +17,7 @@ use kv_proto::{
     Method,
     etcdserverpb::{self as pb, maintenance_server::Maintenance},
     internals::NO_DOWNGRADE,
+    internals::hold::Client,
 };
 use kv_store::{Store, StoreFault, internals};
 use tokio::sync::Semaphore;
@@ -24,8 +25,8 @@ use tonic::{Request, Response, Status};
 
 use crate::{
     api::{
-        errors::{ApiError, UpkeepError},
-        request::{calls::Api, client::Client, session::Session},
+        errors::{ApiError, UpkeepError, transport},
+        request::{calls::Api, session::Session},
     },
     format::types::ProposeError,
     node::maintenance::backup,
@@ -269,8 +270,7 @@ impl MaintenanceService {
         // The stream is cut off if the client stops reading for too long. End it with an error, because not
         // all clients detect a truncated backup.
         let end = stream::once(async move {
-            let why = "quorate: the backup is incomplete, because it was not read for too long";
-            (!is_whole.load(Ordering::Relaxed)).then(|| Err(Status::deadline_exceeded(why)))
+            (!is_whole.load(Ordering::Relaxed)).then(|| Err(Status::from(transport::BACKUP_INCOMPLETE)))
         });
         let pieces = pieces.chain(end.filter_map(std::future::ready)).boxed();
         // A member that is joining may have learned only after the first check that authentication is enabled, and the backup contains
@@ -337,7 +337,7 @@ impl Maintenance for MaintenanceService {
         request: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
         let call = self.0.metrics().call(Method::Defragment);
-        let client = Client::of_call(request.metadata().as_ref(), request.extensions());
+        let client = self.0.session(&request).client();
         call.end(self.defragment(client).await)
     }
 
@@ -351,7 +351,7 @@ impl Maintenance for MaintenanceService {
         request: Request<pb::MoveLeaderRequest>,
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
         let call = self.0.metrics().call(Method::MoveLeader);
-        let client = Client::of_call(request.metadata().as_ref(), request.extensions());
+        let client = self.0.session(&request).client();
         call.end(self.move_leader(client, request.into_inner()).await)
     }
 

@@ -8,6 +8,7 @@ use axum::{
 };
 use futures::stream;
 use http::{HeaderValue, Method, StatusCode, header};
+use kv_proto::internals::{ERROR_HEADER, OUTCOME_HEADER};
 use prost_reflect::DynamicMessage;
 use serde_json::json;
 use tonic::{Code, Status};
@@ -43,7 +44,15 @@ pub(super) fn http_status(code: Code) -> StatusCode {
 
 /// An error response.
 pub(in crate::api) fn failure(status: &Status) -> Response {
-    problem(http_status(status.code()), status.code(), status.message())
+    let mut response = problem(http_status(status.code()), status.code(), status.message());
+
+    // The balancer decides by these headers whether it may repeat the call.
+    for name in [ERROR_HEADER, OUTCOME_HEADER] {
+        if let Some(value) = status.metadata().as_ref().get(name) {
+            response.headers_mut().insert(name, value.clone());
+        }
+    }
+    response
 }
 
 fn problem(status: StatusCode, code: Code, message: &str) -> Response {

@@ -6,6 +6,7 @@ use axum::{Extension, Router};
 use bytes::Buf;
 use futures::future::{self, Either};
 use http::{Extensions, uri::PathAndQuery};
+use kv_proto::internals::hold::HoldPolicy;
 use kv_tls::PeerCertificate;
 use prost::Message;
 use prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor};
@@ -32,6 +33,7 @@ pub(super) struct Caller {
     pub(super) metadata: MetadataMap,
     pub(super) certificate: Option<PeerCertificate>,
     pub(super) source: Source,
+    pub(super) policy: HoldPolicy,
 }
 
 /// The gRPC services, called without a network.
@@ -57,6 +59,7 @@ impl Services {
         let path = PathAndQuery::try_from(path).map_err(|error| Status::internal(error.to_string()))?;
         let mut extensions = Extensions::new();
         extensions.insert(caller.source);
+        extensions.insert(caller.policy);
         if let Some(certificate) = caller.certificate {
             extensions.insert(certificate);
         }

@@ -29,6 +29,7 @@ use std::sync::Arc;
 use axum::{Router, body::Body, extract::State, response::Response, routing::any};
 use futures::FutureExt;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header};
+use kv_proto::internals::{hold::HoldPolicy, retry::method_at};
 use prost_reflect::MethodDescriptor;
 use tonic::{Status, metadata::MetadataMap};
 
@@ -110,6 +111,7 @@ fn caller(request: &Request<Body>) -> Caller {
         metadata: metadata(request.headers()),
         certificate: request.extensions().get().cloned(),
         source: Source::of(request.headers(), request.extensions()),
+        policy: HoldPolicy::new(method_at(request.uri().path()), request.headers()),
     }
 }
 

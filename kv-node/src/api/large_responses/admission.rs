@@ -18,7 +18,8 @@ use std::{
     time::Duration,
 };
 
-use http::{Extensions, HeaderMap, HeaderName};
+use http::{Extensions, HeaderMap};
+use kv_proto::internals::hold::time_left;
 use kv_serve::{Place, Room};
 use metrics::Gauge;
 use tokio::{
@@ -44,7 +45,6 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the request at the front of the queue checks for stalled responses.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The header with the time that is left until the deadline of a gRPC call.
-const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
 /// How a response is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,26 +134,6 @@ impl Claim {
     fn cost(&self) -> usize {
         self.held_bytes().saturating_mul(self.encoding.copies())
     }
-}
-
-/// The time until the deadline of a gRPC call, if it has one.
-pub(in crate::api) fn time_left(headers: &HeaderMap) -> Option<Duration> {
-    parse_timeout(headers.get(TIMEOUT)?.to_str().ok()?)
-}
-
-/// A number and a unit, as gRPC writes them.
-fn parse_timeout(text: &str) -> Option<Duration> {
-    let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    let unit = match unit {
-        "H" => Duration::from_secs(3600),
-        "M" => Duration::from_secs(60),
-        "S" => Duration::from_secs(1),
-        "m" => Duration::from_millis(1),
-        "u" => Duration::from_micros(1),
-        "n" => Duration::from_nanos(1),
-        _ => return None,
-    };
-    unit.checked_mul(number.parse().ok()?)
 }
 
 /// The memory for responses with keys, and the requests that wait for it.
@@ -398,7 +378,10 @@ mod tests {
             ("", 60_000),
             ("5s", 60_000),
         ] {
-            let headers = HeaderMap::from_iter([(TIMEOUT, HeaderValue::from_static(given))]);
+            let headers = HeaderMap::from_iter([(
+                kv_proto::internals::hold::TIMEOUT_HEADER,
+                HeaderValue::from_static(given),
+            )]);
             let claim = Claim::new(Source::default(), &headers, &Extensions::new(), Encoding::Binary);
             let began = Instant::now();
             assert_eq!(

@@ -9,13 +9,14 @@ use axum::{
     middleware::Next,
     response::Response,
 };
+use futures::TryFutureExt;
 use kv_core::Request as Asked;
-use kv_proto::{Method, Service};
+use kv_proto::{Method, Service, internals::hold::HoldPolicy};
 use tonic::Status;
 
-use super::calls::Api;
+use super::{calls::Api, session::Session};
 use crate::{
-    api::{gateway::unread, web::body::whole},
+    api::{errors::ApiError, gateway::unread, web::body::whole},
     consensus::read_index::ReadBarrierError,
 };
 
@@ -23,12 +24,15 @@ use crate::{
 const HEALTH: &str = "/grpc.health.v1.Health/";
 
 /// Rejects the request if the caller may not call the method.
-pub(in crate::api) async fn guard(State(api): State<Api>, request: Request, next: Next) -> Response {
+pub(in crate::api) async fn guard(State(api): State<Api>, mut request: Request, next: Next) -> Response {
+    let method = Method::of_path(request.uri().path());
+    let policy = HoldPolicy::new(method, request.headers());
+    request.extensions_mut().get_or_insert(policy);
+
     let Some(asked) = asked(request.uri().path()) else {
         return next.run(request).await;
     };
     let session = api.session_of(request.headers(), request.extensions());
-    let method = Method::of_path(request.uri().path());
     let action = method.map_or("request", Method::name);
     let (allowed, request) = if matches!(asked, Asked::Admin) {
         // Read the whole message before authorizing. Otherwise a client could begin a call, and complete it
@@ -40,14 +44,7 @@ pub(in crate::api) async fn guard(State(api): State<Api>, request: Request, next
             Err(error) => return unread(error).into_http(),
         };
         let allowed = if Service::of_path(head.uri.path()) == Some(Service::Cluster) {
-            // Membership changes are not checked again: the leader trusts the member that forwards them.
-            // This node may be far behind, for example because its disk is full, and not know yet that authentication is enabled.
-            if session.lacks_leader() || api.barrier().await.is_err() {
-                // Unlike a timeout, this error says that nothing was changed.
-                Err(ReadBarrierError::NoLeader.into())
-            } else {
-                session.allow_as(action, asked).await
-            }
+            allow_membership_change(&session, action).await
         } else {
             // Calls such as a backup are audited here. The Cluster service audits its own calls, with their outcome.
             session.allow_as(action, asked).await.inspect(|()| {
@@ -66,6 +63,22 @@ pub(in crate::api) async fn guard(State(api): State<Api>, request: Request, next
         Ok(()) => next.run(request).await,
         Err(refused) => Status::from(refused).into_http(),
     }
+}
+
+/// Authorizes a membership change on an up-to-date node.
+///
+/// The leader trusts the member that forwards the change. That member may be far behind, for
+/// example because its disk is full, and not know yet that authentication is enabled.
+async fn allow_membership_change(session: &Session, action: &str) -> Result<(), ApiError> {
+    if session.lacks_leader() {
+        return Err(ReadBarrierError::NoLeader.into());
+    }
+
+    // Unlike a timeout, "no leader" says that nothing was changed.
+    session
+        .with_leader(|| session.barrier().map_err(|_| ReadBarrierError::NoLeader))
+        .await?;
+    session.allow_as(action, Asked::Admin).await
 }
 
 /// The permission required to call a method; `None` if the method checks it itself, or if every caller may call it.

@@ -19,6 +19,10 @@ use kv_core::{
     AuthError, Caller, Command, Error, KeyRange, Level, LevelRequest, Range, RangeResult, Request, Response,
     Txn,
 };
+use kv_proto::{
+    Method,
+    internals::hold::{Client, HoldPolicy},
+};
 use kv_store::RangePieces;
 use kv_tls::PeerCertificate;
 use tokio::time::Instant;
@@ -26,14 +30,13 @@ use tokio::time::Instant;
 use super::{
     accounting::{Account, Purpose, user_of},
     calls::{Api, Consistency},
-    client::Client,
-    leader_wait::LeaderWait,
 };
 use crate::{
     api::{
         errors::ApiError,
         large_responses::{admission::Claim, returned},
     },
+    cluster::membership::changes::ChangeError,
     consensus::read_index::ReadBarrierError,
     format::types::{AppliedClusterConfig, ProposeError},
     security::auth::{Source, is_diagnosis_token},
@@ -42,12 +45,10 @@ use crate::{
 
 /// The header in which gRPC clients send their token. They can also use that of HTTP clients, `authorization`.
 const TOKEN: HeaderName = HeaderName::from_static("token");
-/// The header of etcd's `WithRequireLeader`.
-const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 
 /// Whether the client prefers an error to waiting for a leader.
 pub(in crate::api) fn needs_leader(headers: &HeaderMap) -> bool {
-    headers.get(HAS_LEADER).is_some_and(|value| value == "true")
+    HoldPolicy::new(None, headers).requires_leader
 }
 
 /// Whether a login accepts a token that only shows the state of the cluster, if there is no leader.
@@ -64,8 +65,7 @@ pub(in crate::api) struct Session {
     api: Api,
     credentials: Credentials,
     from: Source,
-    needs_leader: bool,
-    leader_wait: LeaderWait,
+    policy: HoldPolicy,
 }
 
 /// The credentials of a request, not checked yet.
@@ -152,17 +152,32 @@ impl Api {
             }
             (None, _) => Credentials::Nothing,
         };
+
+        // The gateway and the guard know more about the call than its metadata tells.
+        let policy = extensions.get::<HoldPolicy>().copied();
+        let policy = policy.unwrap_or_else(|| HoldPolicy::new(None, headers));
+
         Session {
             api: self.clone(),
             credentials,
             from: Source::of(headers, extensions),
-            needs_leader: needs_leader(headers),
-            leader_wait: LeaderWait::new(Client::of_call(headers, extensions), headers),
+            policy: policy.after_admission(),
         }
     }
 }
 
 impl Session {
+    /// Names the method of a call of the KV service, which does not pass the guard.
+    pub(in crate::api) fn with_method(mut self, method: Method) -> Session {
+        self.policy.method = Some(method);
+        self
+    }
+
+    /// The kind of client that has sent the request.
+    pub(in crate::api) fn client(&self) -> Client {
+        self.policy.client
+    }
+
     /// Identifies the caller. An unknown token can be the result of a change that this node has not applied yet, so
     /// the node catches up before it rejects one. Without a quorum, the local state decides. Tokens are ignored while
     /// authentication is disabled.
@@ -216,11 +231,11 @@ impl Session {
     /// Whether to refuse the request at once, because its client requires a leader and this node has long had none. If the request
     /// waited, the client's deadline could come first, and it would not learn that nothing was executed.
     pub(in crate::api) fn lacks_leader(&self) -> bool {
-        self.needs_leader && self.node().is_leaderless()
+        self.policy.requires_leader && self.node().is_leaderless()
     }
 
-    /// Runs an operation that needs a leader. While it finds none, and so has done nothing, it is repeated for as long as the client
-    /// should wait.
+    /// Runs an operation that needs a leader. While it finds none, and so has done nothing, it is repeated for as long as the call
+    /// is to be held. The error is then one after which the client repeats the call, if there is one.
     pub(in crate::api) async fn with_leader<T, E, F>(&self, operation: impl Fn() -> F) -> Result<T, ApiError>
     where
         F: Future<Output = Result<T, E>>,
@@ -231,22 +246,36 @@ impl Session {
             let error = match operation().await.map_err(ApiError::from) {
                 Err(
                     error @ (ApiError::Propose(ProposeError::NoLeader)
-                    | ApiError::Read(ReadBarrierError::NoLeader)),
-                ) => error,
+                    | ApiError::Members(ChangeError::NoLeader)
+                    | ApiError::Read(ReadBarrierError::NoLeader | ReadBarrierError::TimedOut)),
+                ) if !self.policy.requires_leader => error,
                 result => return result,
             };
-            let deadline = self.leader_wait.until(began, self.node().leader_wait_max());
+
+            // Clients of etcd rely on its request timeout to leave a member that is cut off.
+            let deadline = began + self.policy.hold().min(self.node().leader_wait_max());
             // Boxed, so that requests that do not wait have small futures.
-            if self.needs_leader || !Box::pin(self.node().has_leader_by(deadline)).await {
-                return Err(error);
+            if Box::pin(self.node().has_leader_by(deadline)).await {
+                continue;
             }
+
+            if self.policy.needs_no_connection_error() {
+                return Err(ApiError::NoConnection);
+            }
+            return Err(error);
         }
     }
 
-    /// For how much longer than this node's other streams a watch that requires a leader stays open without one.
+    /// How much longer than other streams a watch that requires a leader stays open without one.
+    ///
+    /// etcd ends such a watch after three to five election timeouts, and its clients do not resume
+    /// it. Streams end after three here, so those clients get two more.
     pub(in crate::api) fn watch_grace(&self) -> Duration {
-        self.leader_wait
-            .watch_grace(self.node().inner.leadership.election())
+        if self.policy.is_held() {
+            2 * self.node().inner.leadership.election()
+        } else {
+            Duration::ZERO
+        }
     }
 
     /// Where the request comes from.
@@ -398,7 +427,7 @@ impl Session {
                 Ok::<_, ApiError>((state.revision(), ids))
             })
             .inspect_err(|refused| self.account().log("lease_keys", Some(refused), |_| {}))?;
-        let left_ms = self.node().leases_left_ms(&ids).await?;
+        let left_ms = self.with_leader(|| self.node().leases_left_ms(&ids)).await?;
         let mut by_end: Vec<_> = left_ms.into_iter().zip(ids).collect();
         by_end.sort_unstable();
         Ok((revision, by_end.into_iter().map(|(_, id)| id).collect()))
@@ -476,14 +505,7 @@ impl Session {
             self.with_leader(|| self.api.propose_sent(&command)).await
         };
         pending.end(written.as_ref());
-        match written {
-            Err(ApiError::Propose(ProposeError::NoLeader))
-                if !self.needs_leader && self.leader_wait.can_repeat_write(Instant::now()) =>
-            {
-                Err(ApiError::NoConnection)
-            }
-            written => written,
-        }
+        written
     }
 
     /// Proposes a command. Returns the revision after it, and the response.

@@ -66,6 +66,7 @@ use crate::{
         control::{self, Calls, Control, ControlClient, Local},
         log_survey,
         peer_repair::RepairServer,
+        quorum_check::QuorumCheck,
     },
     consensus::{
         clock::ClusterClock,
@@ -307,7 +308,8 @@ impl Running {
             members: Arc::new(OnceLock::new()),
         };
         let progress = watch::Sender::new("starting".to_owned());
-        let admission = api::Admission::new(progress.subscribe());
+        let stop = CancellationToken::new();
+        let admission = api::Admission::new(progress.subscribe(), stop.clone());
         let repair_server = RepairServer::default();
         let history = TermHistory::default();
         let calls = repair_server.add_to(Calls::while_starting(), &history);
@@ -338,7 +340,7 @@ impl Running {
             audit,
             local,
             progress,
-            stop: CancellationToken::new(),
+            stop,
             client_servers: TaskTracker::new(),
             stop_peers: CancellationToken::new(),
             peer_servers: TaskTracker::new(),
@@ -371,6 +373,13 @@ impl Running {
 
     async fn join_and_serve(&mut self, env: Env) -> Result<Node, RunError> {
         let client = ControlClient::new(env.dial.clone(), self.tls.dial.clone());
+        let quorum_check = QuorumCheck::new(
+            client.clone(),
+            self.local.clone(),
+            self.settings.bootstrap.clone(),
+        );
+        self.admission.set_quorum_check(quorum_check);
+
         let authenticator = Authenticator::new(&self.settings.auth, env.unix_time.clone())?;
         let identity = self.local.lock().identity().clone();
         let was_settled = identity.cluster_id.is_some();

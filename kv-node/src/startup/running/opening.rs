@@ -40,9 +40,10 @@ pub(super) async fn open(
         empty_cluster::wait_until_allowed(&node, archive).await;
     }
 
+    // While the gate is closed, it may report calls as unprocessed. So it opens before the port.
+    admission.open();
     port.set(service);
     inner.serves.send_replace(true);
-    admission.open();
     // Test harnesses wait for the second half, which etcd logs.
     tracing::info!("caught up: ready for clients (ready to serve client requests)");
 }

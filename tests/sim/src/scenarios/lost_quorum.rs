@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use http::Request;
+use kv_proto::Method;
 use kv_proto::etcdserverpb::{self as pb, watch_client::WatchClient, watch_request::RequestUnion};
 use tokio::time::{Instant, sleep};
 use tonic::{Status, Streaming};
@@ -26,15 +27,21 @@ async fn found(world: &World) -> (Cluster, Vec<Up>) {
     (cluster, nodes)
 }
 
-/// Puts or reads the key `a` on the first node. Returns the error, which is empty after a success, and the time taken in tenths of a second.
+/// Calls a method with the key or name `a` on the first node. Returns the error, which is empty after a success, and the time taken in tenths of a second.
 async fn call(cluster: &Cluster, method: &str, headers: &[(&str, &str)]) -> (String, u128) {
-    let mut request =
-        Request::post(format!("/etcdserverpb.KV/{method}")).header("content-type", "application/grpc");
+    let method = Method::ALL.iter().find(|known| known.name() == method).unwrap();
+    let message: &[u8] = match method {
+        // A transaction whose only operation reads the key.
+        Method::Txn => b"\0\0\0\0\x07\x12\x05\x0a\x03\x0a\x01a",
+        _ => b"\0\0\0\0\x03\x0a\x01a",
+    };
+
+    let mut request = Request::post(method.path()).header("content-type", "application/grpc");
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
     let began = Instant::now();
-    let response = cluster.send(0, request, b"\0\0\0\0\x03\x0a\x01a").await;
+    let response = cluster.send(0, request, message).await;
     let error = Status::from_header_map(response.headers()).map(|status| status.message().to_owned());
     (error.unwrap_or_default(), began.elapsed().as_millis() / 100)
 }
@@ -72,13 +79,21 @@ fn each_kind_of_client_is_refused_in_the_way_that_suits_it() {
         for (method, headers, error, tenths) in [
             ("Put", &[][..], no_leader, 0),
             ("Put", &[GRPC], no_leader, 70),
-            ("Range", &[GRPC, ("grpc-timeout", "2S")], no_leader, 18),
+            ("Range", &[GRPC, ("grpc-timeout", "2S")], no_leader, 19),
             ("Put", &[GRPC, ("hasleader", "true")], no_leader, 0),
-            ("Put", &[GO, ("grpc-timeout", "4999m")], try_another, 0),
-            ("Put", &[GO, ("grpc-timeout", "2400m")], try_another, 2),
-            ("Put", &[GO, ("grpc-timeout", "200m")], no_leader, 0),
+            ("Put", &[GO, ("grpc-timeout", "4999m")], try_another, 10),
+            ("Put", &[GO, ("grpc-timeout", "2400m")], try_another, 6),
+            ("Put", &[GO, ("grpc-timeout", "200m")], no_leader, 1),
             ("Put", &[GO, ("hasleader", "true")], no_leader, 0),
-            ("Range", &[GO, ("grpc-timeout", "54500m")], no_leader, 45),
+            ("Range", &[GO, ("grpc-timeout", "54500m")], no_leader, 18),
+            ("RangeStream", &[GO, ("grpc-timeout", "5S")], no_leader, 49),
+            ("Txn", &[GO, ("grpc-timeout", "5S")], try_another, 10),
+            ("Authenticate", &[GO, ("grpc-timeout", "5S")], try_another, 10),
+            ("AuthStatus", &[GO, ("grpc-timeout", "5S")], try_another, 10),
+            ("MemberAdd", &[GO, ("grpc-timeout", "5S")], try_another, 10),
+            ("MemberAdd", &[GRPC], no_leader, 70),
+            ("Put", &[GRPC, ("quorate-balancer-retry", "true")], no_leader, 10),
+            ("Put", &[GRPC, ("quorate-client", "1")], no_leader, 0),
         ] {
             let expected = (error.to_owned(), tenths);
             assert_eq!(
@@ -126,8 +141,8 @@ fn clients_of_etcd_wait_at_a_member_that_has_restarted_without_a_quorum() {
         nodes.remove(0).kill().await;
         nodes.push(cluster.start(0).await);
         sleep(Duration::from_secs(5)).await;
-        for (timeout, tenths) in [("60S", 0), ("54500m", 45)] {
-            let (error, waited) = call(&cluster, "Range", &[GO, ("grpc-timeout", timeout)]).await;
+        for (timeout, tenths) in [("5S", 10), ("54500m", 18)] {
+            let (error, waited) = call(&cluster, "Put", &[GO, ("grpc-timeout", timeout)]).await;
             assert_eq!((&*error, waited), ("there is no connection available", tenths));
         }
         let heal = async {

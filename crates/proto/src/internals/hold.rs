@@ -1,0 +1,251 @@
+//! How long nodes and balancers hold a call that they cannot serve yet.
+//!
+//! By default, a call is held until it can be served or its time is up, because most clients of
+//! etcd make only one attempt. It is refused earlier only if its sender will repeat it:
+//!
+//! - Quorate's client repeats calls until their deadline, so nothing is held for it.
+//! - etcd's Go client tries its endpoints in turn, but gives up after 100 attempts, which are at
+//!   most 25 ms apart. Holding each attempt makes them last until the deadline.
+//! - The balancer repeats a call on whichever node serves first.
+//!
+//! docs/operating/outages.md states these rules for users.
+
+use std::time::Duration;
+
+use http::{
+    HeaderMap, HeaderName,
+    header::{CONTENT_TYPE, USER_AGENT},
+};
+
+use super::retry::{GoRetry, is_open_ended, retry_rule};
+use crate::Method;
+
+/// Identifies Quorate's client library and console. The value is only informational.
+pub const CLIENT_HEADER: HeaderName = HeaderName::from_static("quorate-client");
+/// Says that a balancer will repeat the call if the node refuses it.
+pub const BALANCER_RETRY_HEADER: HeaderName = HeaderName::from_static("quorate-balancer-retry");
+/// The time until the deadline of a gRPC call.
+pub const TIMEOUT_HEADER: HeaderName = HeaderName::from_static("grpc-timeout");
+/// Only etcd's Go client sends this header.
+const GO_CLIENT_HEADER: HeaderName = HeaderName::from_static("client-api-version");
+/// The header of etcd's `WithRequireLeader`, in gRPC and in the JSON gateway.
+const REQUIRE_LEADER_HEADER: HeaderName = HeaderName::from_static("hasleader");
+const GATEWAY_REQUIRE_LEADER_HEADER: HeaderName = HeaderName::from_static("grpc-metadata-hasleader");
+
+/// The HTTP/2 connection window of Quorate's client and balancer in all releases, which is the
+/// largest possible. A starting node recognizes them by it before they can send a header.
+pub const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
+
+/// How long a call without a deadline is held.
+const DEFAULT_HOLD: Duration = Duration::from_secs(60);
+/// How long a call is held if its sender will repeat it.
+const BRIEF_HOLD: Duration = Duration::from_secs(1);
+/// Each attempt of the Go client is held for at least this fraction of its remaining time.
+const GO_HOLD_DIVISOR: u32 = 30;
+/// The longest hold of one attempt of the Go client, which equals etcd's request timeout.
+const GO_HOLD_MAX: Duration = Duration::from_secs(7);
+/// With less time left, another attempt would only hide the cause behind "deadline exceeded".
+const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(250);
+/// A refusal is sent this long before the deadline, so that the client learns the outcome.
+const REFUSAL_MARGIN: Duration = Duration::from_millis(100);
+
+/// The kinds of clients, by how they react to errors.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Client {
+    /// Quorate's library or console.
+    Quorate,
+    /// etcd's library for Go, which Kubernetes and etcdctl use.
+    EtcdGo,
+    /// Any other client of gRPC or the JSON gateway. It may not try again.
+    Etcd,
+    /// A client of the REST API, which has no counterpart in etcd.
+    Rest,
+}
+
+/// What the head of a request says about holding and repeating it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HoldPolicy {
+    /// Who has sent the request.
+    pub client: Client,
+    /// The method of etcd's API, if the request calls one.
+    pub method: Option<Method>,
+    /// Whether the request uses gRPC.
+    pub is_grpc: bool,
+    /// Whether the client prefers an error to waiting at a member without a leader.
+    pub requires_leader: bool,
+    /// The time that the client had left when it sent the request.
+    pub timeout: Option<Duration>,
+    is_repeated_by_balancer: bool,
+}
+
+impl HoldPolicy {
+    /// The policy for a request with these headers.
+    #[must_use]
+    pub fn new(method: Option<Method>, headers: &HeaderMap) -> HoldPolicy {
+        let content_type = headers.get(CONTENT_TYPE);
+        let is_grpc = content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
+
+        let client = match is_grpc {
+            _ if headers.contains_key(CLIENT_HEADER) => Client::Quorate,
+            true if headers.contains_key(GO_CLIENT_HEADER) => Client::EtcdGo,
+            // Up to release 0.1.4, our client sent neither its header nor a user agent.
+            true if !headers.contains_key(USER_AGENT) => Client::Quorate,
+            false if method.is_none() => Client::Rest,
+            _ => Client::Etcd,
+        };
+        let require_leader = headers
+            .get(REQUIRE_LEADER_HEADER)
+            .or_else(|| headers.get(GATEWAY_REQUIRE_LEADER_HEADER));
+
+        HoldPolicy {
+            client,
+            method,
+            is_grpc,
+            requires_leader: require_leader.is_some_and(|value| value == "true"),
+            timeout: time_left(headers),
+            is_repeated_by_balancer: headers.contains_key(BALANCER_RETRY_HEADER),
+        }
+    }
+
+    /// Whether the call is held at all, because it comes from a program that was written for etcd.
+    #[must_use]
+    pub fn is_held(self) -> bool {
+        self.method.is_some() && matches!(self.client, Client::EtcdGo | Client::Etcd)
+    }
+
+    /// Whether the client or a balancer will send the call again after a refusal.
+    #[must_use]
+    pub fn is_repeated(self) -> bool {
+        self.client == Client::Quorate || self.is_repeated_by_balancer || self.go_retry() != GoRetry::Never
+    }
+
+    /// Whether a refusal must be "there is no connection available" for the client to try again.
+    #[must_use]
+    pub fn needs_no_connection_error(self) -> bool {
+        matches!(self.go_retry(), GoRetry::NoConnection | GoRetry::Reconnect)
+    }
+
+    /// How long to hold the call before refusing it.
+    #[must_use]
+    pub fn hold(self) -> Duration {
+        if !self.is_held() {
+            return Duration::ZERO;
+        }
+        if self.is_repeated_by_balancer {
+            return self.brief_hold();
+        }
+
+        match (self.go_retry(), self.timeout) {
+            (GoRetry::Never, None) => DEFAULT_HOLD,
+            (GoRetry::Never, Some(left)) => left - REFUSAL_MARGIN.min(left / 4),
+            (GoRetry::Reconnect, _) => self.brief_hold(),
+            (_, None) => GO_HOLD_MAX,
+            (_, Some(left)) => (left / GO_HOLD_DIVISOR).clamp(self.brief_hold(), GO_HOLD_MAX),
+        }
+    }
+
+    /// How long to hold a call that will be repeated, and that another member may serve.
+    #[must_use]
+    pub fn brief_hold(self) -> Duration {
+        self.timeout.map_or(BRIEF_HOLD, |left| BRIEF_HOLD.min(left / 4))
+    }
+
+    /// The policy once a running node has accepted the call.
+    #[must_use]
+    pub fn after_admission(mut self) -> HoldPolicy {
+        // A balancer cannot repeat a stream that has begun, or a lock that is already queued.
+        if self.method.is_some_and(is_open_ended) {
+            self.is_repeated_by_balancer = false;
+        }
+        if self.client == Client::EtcdGo && self.timeout.is_some_and(|left| left < ATTEMPT_TIME_MIN) {
+            self.client = Client::Etcd;
+        }
+        self
+    }
+
+    fn go_retry(self) -> GoRetry {
+        match (self.client, self.method) {
+            (Client::EtcdGo, Some(method)) => retry_rule(method).go,
+            _ => GoRetry::Never,
+        }
+    }
+}
+
+/// The time until the deadline of a gRPC call, if it has a valid one.
+#[must_use]
+pub fn time_left(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get(TIMEOUT_HEADER)?.to_str().ok()?;
+    let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+
+    let unit = match unit {
+        "H" => Duration::from_secs(3600),
+        "M" => Duration::from_secs(60),
+        "S" => Duration::from_secs(1),
+        "m" => Duration::from_millis(1),
+        "u" => Duration::from_micros(1),
+        "n" => Duration::from_nanos(1),
+        _ => return None,
+    };
+    unit.checked_mul(number.parse().ok()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::retry::method_at, *};
+
+    const GRPC: (&str, &str) = ("content-type", "application/grpc");
+    const AGENT: (&str, &str) = ("user-agent", "grpc");
+    const GO: (&str, &str) = ("client-api-version", "3.7");
+    const OWN: (&str, &str) = ("quorate-client", "1");
+    const BALANCER: (&str, &str) = ("quorate-balancer-retry", "true");
+
+    fn policy(path: &str, headers: &[(&str, &str)], timeout: Option<Duration>) -> HoldPolicy {
+        let headers = headers
+            .iter()
+            .map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
+        HoldPolicy {
+            timeout,
+            ..HoldPolicy::new(method_at(path), &headers.collect())
+        }
+    }
+
+    #[test]
+    fn calls_are_held_until_their_time_is_up_unless_they_will_be_repeated() {
+        let put = Method::Put.path();
+        for (path, headers, timeout_ms, hold_ms) in [
+            (put, &[GRPC, AGENT][..], Some(40_000), 39_900),
+            (put, &[GRPC, AGENT], None, 60_000),
+            ("/v3/kv/put", &[], None, 60_000),
+            (Method::RangeStream.path(), &[GRPC, GO], Some(5_000), 4_900),
+            (put, &[GRPC, GO], Some(5_000), 1_000),
+            (put, &[GRPC, GO], Some(4_321), 1_000),
+            (put, &[GRPC, GO], Some(400), 100),
+            (put, &[GRPC, GO], Some(60_000), 2_000),
+            (put, &[GRPC, GO], None, 7_000),
+            (Method::Watch.path(), &[GRPC, GO], None, 1_000),
+            (put, &[GRPC, AGENT, BALANCER], None, 1_000),
+            (put, &[GRPC, AGENT, OWN], None, 0),
+            (put, &[GRPC], None, 0),
+            ("/v3/kv/put", &[AGENT, OWN], None, 0),
+            ("/v1/kv/a", &[AGENT], None, 0),
+            ("/grpc.health.v1.Health/Check", &[GRPC, AGENT], None, 0),
+        ] {
+            let hold = policy(path, headers, timeout_ms.map(Duration::from_millis)).hold();
+            assert_eq!(hold.as_millis(), hold_ms, "{path} {headers:?} {timeout_ms:?}");
+        }
+    }
+
+    /// The client pauses for 25 ms after each quorum of its endpoints, which is three of five.
+    #[test]
+    fn the_attempts_of_the_go_client_last_until_its_deadline() {
+        for seconds in 1..=180 {
+            let mut left = Duration::from_secs(seconds);
+            for attempt in 1..=100 {
+                let pause = Duration::from_millis(if attempt % 3 == 0 { 26 } else { 1 });
+                let hold = policy(Method::Put.path(), &[GRPC, GO], Some(left)).hold();
+                left = left.saturating_sub(hold + pause);
+            }
+            assert_eq!(left, Duration::ZERO, "{seconds} s");
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Handles connections that arrive while the connection limit is reached.
+//!
+//! etcd leaves such connections in the kernel's queue. gRPC libraries then use their other
+//! endpoints, or wait until a connection becomes free, and no call fails. An immediate refusal
+//! would fail calls, and would make grpc-go reconnect without a pause. So a few connections are
+//! accepted above the limit, and the rest stay in the kernel's queue:
+//!
+//! | client | treatment |
+//! | --- | --- |
+//! | HTTP/1.1 | status 503 |
+//! | Quorate's client or balancer, which tries other endpoints | GOAWAY at its first request |
+//! | any other HTTP/2 client | no SETTINGS until a connection is free; GOAWAY if none is in time |
+//!
+//! The GOAWAY frame names the cause, and states that no request was processed.
+
+use std::{future::pending, io, net::IpAddr, sync::Arc, time::Duration};
+
+use kv_proto::internals::messages;
+use kv_tls::AnyStream;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    time::{sleep, timeout},
+};
+
+use crate::{
+    answer::TOO_MANY_CONNECTIONS,
+    clients::{Clients, Connection},
+    frames,
+    linger::discard,
+    sniff::{PREFACE, Sniffed, sniff},
+};
+
+/// How long a client above the limit may take for each step, such as the TLS handshake.
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a client waits for a free connection. gRPC libraries give up connecting after 20 s.
+const CONNECTION_WAIT_MAX: Duration = Duration::from_secs(19);
+/// How often a waiting client checks for a free connection.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// The server stops reading from a waiting client after this many bytes.
+const RECEIVED_BYTES_MAX: usize = 4 << 10;
+
+/// Returns the stream, with all its input unread, once it is within the limit. Returns `None` if
+/// the client was refused.
+pub(crate) async fn admit_or_refuse(
+    mut stream: AnyStream,
+    clients: &Clients,
+    address: IpAddr,
+) -> io::Result<Option<(AnyStream, Arc<Connection>)>> {
+    if let Some(connection) = clients.connect_if_free(address) {
+        return Ok(Some((stream, connection)));
+    }
+
+    let sniffed = timeout(STEP_TIMEOUT, sniff(&mut stream)).await.ok().transpose()?;
+    if !sniffed.is_some_and(|sniffed| sniffed.is_http2) {
+        close_with(stream, TOO_MANY_CONNECTIONS).await?;
+        return Ok(None);
+    }
+
+    let mut received = PREFACE.to_vec();
+    tokio::select! {
+        biased;
+        result = read_until(&mut stream, &mut received, frames::is_from_quorate) => {
+            result?;
+            refuse_first_request(stream, received).await?;
+        }
+        connection = free_connection(clients, address) => {
+            return Ok(Some((Box::new(Sniffed::http2(received.into(), stream)), connection)));
+        }
+        () = sleep(CONNECTION_WAIT_MAX) => {
+            // One write, so that the library does not consider the connection ready in between.
+            let go_away = frames::go_away(messages::TOO_MANY_CONNECTIONS);
+            close_with(stream, &[&frames::DEFAULT_SETTINGS[..], &go_away].concat()).await?;
+        }
+    }
+    Ok(None)
+}
+
+async fn free_connection(clients: &Clients, address: IpAddr) -> Arc<Connection> {
+    loop {
+        if let Some(connection) = clients.connect_if_free(address) {
+            return connection;
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Waits for a request before it sends GOAWAY, because hyper reports the reason only to requests
+/// that it has sent.
+async fn refuse_first_request(mut stream: AnyStream, mut received: Vec<u8>) -> io::Result<()> {
+    let request = async {
+        stream.write_all(&frames::DEFAULT_SETTINGS).await?;
+        stream.flush().await?;
+        read_until(&mut stream, &mut received, frames::has_request).await
+    };
+    timeout(STEP_TIMEOUT, request).await.unwrap_or(Ok(()))?;
+
+    close_with(stream, &frames::go_away(messages::TOO_MANY_CONNECTIONS)).await
+}
+
+/// Reads until `received` satisfies the condition. Never returns if it grows too large first.
+async fn read_until(
+    stream: &mut AnyStream,
+    received: &mut Vec<u8>,
+    condition: fn(&[u8]) -> bool,
+) -> io::Result<()> {
+    while !condition(received) {
+        if received.len() >= RECEIVED_BYTES_MAX {
+            return pending().await;
+        }
+        if stream.read_buf(received).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+    Ok(())
+}
+
+async fn close_with(mut stream: AnyStream, response: &[u8]) -> io::Result<()> {
+    let send = async {
+        stream.write_all(response).await?;
+        stream.shutdown().await
+    };
+    timeout(STEP_TIMEOUT, send).await??;
+
+    discard(stream).await;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use bytes::Bytes;
+    use http::{Request, Response};
+    use tokio::{io::duplex, time::Instant};
+
+    use super::*;
+    use crate::clients::Underway;
+
+    const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+    fn full_server() -> (Clients, Underway) {
+        let clients = Clients::new(1, 100);
+        let request = clients.connect(ADDRESS).unwrap().begin().unwrap();
+        (clients, request)
+    }
+
+    /// Starts a request. Returns the server's end of the connection, and the response.
+    async fn call(window_bytes: u32) -> (AnyStream, h2::client::ResponseFuture) {
+        let (client, server) = duplex(1 << 16);
+        let mut builder = h2::client::Builder::new();
+        builder.initial_connection_window_size(window_bytes);
+        let (mut sender, connection) = builder.handshake::<_, Bytes>(client).await.unwrap();
+        tokio::spawn(connection);
+
+        let request = Request::get("http://server.test/").body(()).unwrap();
+        (Box::new(server), sender.send_request(request, true).unwrap().0)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refusal_names_the_cause_and_only_other_libraries_wait_for_it() {
+        let (clients, _request) = full_server();
+        for (window_bytes, wait) in [((1 << 31) - 1, Duration::ZERO), (1 << 20, CONNECTION_WAIT_MAX)] {
+            let started = Instant::now();
+            let (stream, response) = call(window_bytes).await;
+            assert!(
+                admit_or_refuse(stream, &clients, ADDRESS)
+                    .await
+                    .unwrap()
+                    .is_none()
+            );
+            assert_eq!(started.elapsed().as_secs(), wait.as_secs());
+
+            let error = response.await.unwrap_err();
+            assert!(kv_proto::was_cut_off(&error), "{error}");
+            assert!(error.to_string().contains("too many connections"), "{error}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_waiting_call_is_served_when_a_connection_becomes_free() {
+        let (clients, request) = full_server();
+        tokio::spawn(async move {
+            sleep(CONNECTION_WAIT_MAX / 2).await;
+            drop(request);
+        });
+        let (stream, response) = call(1 << 20).await;
+        let (stream, _connection) = admit_or_refuse(stream, &clients, ADDRESS).await.unwrap().unwrap();
+
+        tokio::spawn(async move {
+            let mut server = h2::server::handshake(stream).await.unwrap();
+            while let Some(Ok((_, mut respond))) = server.accept().await {
+                respond.send_response(Response::new(()), true).unwrap();
+            }
+        });
+        assert_eq!(response.await.unwrap().status(), 200);
+    }
+}

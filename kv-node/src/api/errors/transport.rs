@@ -1,0 +1,67 @@
+//! Errors that occur while a gRPC request is received, or its response is sent.
+
+use http::{HeaderMap, StatusCode as Http};
+use kv_proto::internals::ERROR_HEADER;
+use tonic::{Code, Status};
+
+use super::{Executed, Row, row, unknown};
+
+pub(crate) const REQUEST_TIMED_OUT: Row = row(
+    Code::DeadlineExceeded,
+    Http::REQUEST_TIMEOUT,
+    "body_timed_out",
+    "the request did not arrive in time",
+);
+pub(crate) const MESSAGE_TOO_LARGE: Row = row(
+    Code::ResourceExhausted,
+    Http::PAYLOAD_TOO_LARGE,
+    "message_too_large",
+    "grpc: received message larger than max",
+);
+pub(crate) const RESPONSE_TOO_LARGE: Row = Row {
+    code: Code::ResourceExhausted,
+    http: Http::INTERNAL_SERVER_ERROR,
+    name: "response_too_large",
+    message: "the response exceeds 4 GiB",
+    executed: Executed::Unknown,
+};
+pub(crate) const RESPONSE_NOT_SENT: Row = unknown(
+    "response_not_sent",
+    "quorate: no memory for the response, because too many responses are unread: the request may have been executed",
+);
+pub(crate) const BACKUP_INCOMPLETE: Row = row(
+    Code::DeadlineExceeded,
+    Http::REQUEST_TIMEOUT,
+    "backup_incomplete",
+    "quorate: the backup is incomplete, because it was not read for too long",
+);
+pub(crate) const UNKNOWN_SERVICE: Row = row(
+    Code::NotFound,
+    Http::NOT_FOUND,
+    "unknown_service",
+    "unknown service",
+);
+
+// These errors keep the message that tonic has given them.
+const UNIMPLEMENTED: Row = row(Code::Unimplemented, Http::NOT_IMPLEMENTED, "unimplemented", "");
+const OTHER: Row = Row {
+    code: Code::Internal,
+    http: Http::INTERNAL_SERVER_ERROR,
+    name: "transport_failed",
+    message: "",
+    executed: Executed::Unknown,
+};
+
+/// Adds an identifier and an outcome to headers or trailers whose error has none, such as tonic's
+/// for a message that it cannot decode.
+pub(crate) fn add_missing_metadata(headers: &mut HeaderMap) {
+    let Some(status) = headers.get(Status::GRPC_STATUS) else {
+        return;
+    };
+    match Code::from_bytes(status.as_bytes()) {
+        Code::Ok => {}
+        _ if headers.contains_key(ERROR_HEADER) => {}
+        Code::Unimplemented => UNIMPLEMENTED.add_metadata(headers),
+        _ => OTHER.add_metadata(headers),
+    }
+}

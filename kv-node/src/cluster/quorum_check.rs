@@ -1,0 +1,78 @@
+//! Tells a starting node whether the other members serve, so that it sends clients away only if
+//! they have somewhere to go. The check also works before Raft runs, and only runs on demand.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use futures::{StreamExt, stream::FuturesUnordered};
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout};
+
+use super::{
+    bootstrap::Bootstrap,
+    control::{ControlClient, Local},
+    log_survey::fetch_report,
+};
+use crate::runtime::blocking::block_in_place;
+
+/// How long the other members have to respond.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a result is reused, so that many waiting clients cause few calls.
+const RESULT_TTL: Duration = Duration::from_millis(300);
+
+/// Asks the other members whether one of them leads a quorum.
+pub(crate) struct QuorumCheck {
+    client: ControlClient,
+    local: Arc<Mutex<Local>>,
+    bootstrap: Bootstrap,
+    /// The last result and its time. The lock is held during a check, so that callers share it.
+    cached: tokio::sync::Mutex<Option<(bool, Instant)>>,
+}
+
+impl QuorumCheck {
+    pub(crate) fn new(client: ControlClient, local: Arc<Mutex<Local>>, bootstrap: Bootstrap) -> QuorumCheck {
+        QuorumCheck {
+            client,
+            local,
+            bootstrap,
+            cached: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Whether another member has just reported that it leads a quorum.
+    pub(crate) async fn finds_other_leader(&self) -> bool {
+        let mut cached = self.cached.lock().await;
+        if let Some((found, checked_at)) = *cached
+            && checked_at.elapsed() < RESULT_TTL
+        {
+            return found;
+        }
+
+        let found = timeout(TIMEOUT, self.ask_members()).await.unwrap_or(false);
+        *cached = Some((found, Instant::now()));
+        found
+    }
+
+    async fn ask_members(&self) -> bool {
+        let identity = block_in_place(|| self.local.lock().identity().clone());
+        let Some(cluster_id) = identity.cluster_id else {
+            return false;
+        };
+
+        let mut urls = BTreeSet::from_iter(self.bootstrap.discovery_urls().await);
+        for member in identity.members.values() {
+            urls.extend(member.peer_urls.iter().cloned());
+        }
+
+        let mut responses = FuturesUnordered::new();
+        for url in &urls {
+            responses.push(fetch_report(&self.client, cluster_id, url, TIMEOUT));
+        }
+        while let Some(response) = responses.next().await {
+            if matches!(response, Ok(Some(report)) if report.has_quorum && report.member_id != identity.node_id)
+            {
+                return true;
+            }
+        }
+        false
+    }
+}

@@ -1,0 +1,111 @@
+//! Holds the calls of etcd's clients while no node can serve them, by the policy that nodes follow.
+//!
+//! Behind a TCP proxy, those clients would wait for a connection. Their connection to the balancer
+//! stays open during an outage, so their calls have to wait instead.
+
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderValue};
+use kv_proto::Method;
+use kv_proto::internals::hold::{BALANCER_RETRY_HEADER, HoldPolicy, TIMEOUT_HEADER};
+use kv_proto::internals::{ERROR_HEADER, NOT_EXECUTED, OUTCOME_HEADER};
+use tokio::time::{Instant, sleep_until};
+
+use crate::pool::Pool;
+
+/// How often a held call looks for a usable node.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How often it tries the other nodes, which can serve before their health checks show it.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// gRPC allows eight digits in a timeout.
+const TIMEOUT_DIGITS_MAX: usize = 8;
+
+/// The errors with which a node says that it cannot serve now, although another one may.
+const UNAVAILABLE: [&str; 7] = [
+    "no_leader",
+    "no_connection",
+    "no_login",
+    "catching_up",
+    "stopped",
+    "timed_out",
+    "no_backend",
+];
+
+/// Whether a response says that the node cannot serve, and certainly has not executed the call.
+/// Nodes up to release 0.1.4 never say so, and their errors reach the client.
+pub(super) fn is_refusal(response: &HeaderMap) -> bool {
+    let Some(error) = response.get(ERROR_HEADER) else {
+        return false;
+    };
+    UNAVAILABLE.iter().any(|code| error == code)
+        && response
+            .get(OUTCOME_HEADER)
+            .is_some_and(|outcome| outcome == NOT_EXECUTED)
+}
+
+/// The time that a call may spend waiting for a node.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Hold {
+    pub(super) policy: HoldPolicy,
+    arrived: Instant,
+    has_retried: bool,
+}
+
+impl Hold {
+    /// Returns `None` if the call is not to be held.
+    pub(super) fn begin(method: Method, headers: &HeaderMap) -> Option<Hold> {
+        let policy = HoldPolicy::new(Some(method), headers);
+        policy.is_held().then(|| Hold {
+            policy,
+            arrived: Instant::now(),
+            has_retried: false,
+        })
+    }
+
+    /// Records that an attempt has failed, which has used up some of the client's time.
+    pub(super) fn record_retry(&mut self) {
+        self.has_retried = true;
+    }
+
+    /// Tells the node that it need not hold the call for long, and how much time is left.
+    pub(super) fn add_headers(&self, request: &mut HeaderMap) {
+        if !self.policy.requires_leader {
+            request.insert(BALANCER_RETRY_HEADER, HeaderValue::from_static("true"));
+        }
+
+        let Some(timeout) = self.policy.timeout.filter(|_| self.has_retried) else {
+            return;
+        };
+        let left_ms = timeout
+            .saturating_sub(self.arrived.elapsed())
+            .as_millis()
+            .max(1)
+            .to_string();
+        if left_ms.len() <= TIMEOUT_DIGITS_MAX {
+            let value = HeaderValue::try_from(left_ms + "m").expect("digits and a letter");
+            request.insert(TIMEOUT_HEADER, value);
+        }
+    }
+
+    /// Whether the call goes on waiting after a node has refused it.
+    pub(super) fn continues_after_refusal(&self) -> bool {
+        !self.policy.requires_leader && !self.is_over()
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.arrived.elapsed() >= self.policy.hold()
+    }
+
+    /// Waits until it is worth trying the nodes again.
+    pub(super) async fn wait_for_node(&self, pool: &Pool) {
+        let left = self.policy.hold().saturating_sub(self.arrived.elapsed());
+        let retry_at = Instant::now() + RETRY_INTERVAL.min(left);
+
+        loop {
+            sleep_until(retry_at.min(Instant::now() + POLL_INTERVAL)).await;
+            if pool.usable() > 0 || Instant::now() >= retry_at {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Calls of etcd's clients while no node can serve them.
+
+use std::sync::Arc;
+
+use http::{HeaderMap, Request, Response};
+use http_body_util::BodyExt;
+use kv_proto::Method;
+use kv_proto::internals::hold::time_left;
+use loadbalancer::Kind;
+use parking_lot::Mutex;
+
+use crate::retry::hangs_up;
+use crate::support::*;
+
+type Header = (&'static str, &'static str);
+
+const GRPCIO: Header = ("user-agent", "grpc-python/1.60");
+const GO: Header = ("client-api-version", "3.7");
+const NO_LEADER: Header = ("quorate-error", "no_leader");
+const NOT_EXECUTED: Header = ("quorate-outcome", "not-executed");
+const NO_CONNECTION: &str = "there is no connection available";
+
+/// Returns the error message of a call, or else its response.
+async fn call(rig: &Rig, method: Method, headers: &[Header]) -> String {
+    let mut request = grpc(method.path(), full("x"));
+    for (name, value) in headers {
+        request.headers_mut().insert(*name, value.parse().unwrap());
+    }
+
+    let response = rig.http2().await.send(request).await.unwrap();
+    if let Some(message) = response.headers().get("grpc-message") {
+        return message.to_str().unwrap().to_owned();
+    }
+    let body = response.into_body().collect().await.unwrap().to_bytes();
+    String::from_utf8(body.into()).unwrap()
+}
+
+/// A node that refuses two puts with this metadata, and echoes later ones. Also returns the headers
+/// of all puts.
+async fn node_that_refuses_twice(metadata: &'static [Header]) -> (TestBackend, Arc<Mutex<Vec<HeaderMap>>>) {
+    let puts = Arc::new(Mutex::new(Vec::new()));
+    let received = Arc::clone(&puts);
+
+    let node = TestBackend::start(move |request| {
+        if request.uri().path() == Method::Put.path() {
+            received.lock().push(request.headers().clone());
+        }
+        let serves = received.lock().len() > 2;
+
+        async move {
+            let body = request.into_body().collect().await.unwrap().to_bytes();
+            if serves {
+                return grpc_ok(body);
+            }
+            let mut refusal = Response::builder()
+                .header("grpc-status", "14")
+                .header("grpc-message", "refused");
+            for (name, value) in metadata {
+                refusal = refusal.header(*name, *value);
+            }
+            refusal.body(full("")).unwrap()
+        }
+    });
+    (node.await, puts)
+}
+
+#[tokio::test]
+async fn calls_wait_for_a_node_and_are_executed_once() {
+    let rig = Rig::start(config()).await;
+    rig.names.set("nodes", unused_addresses());
+    let node = TestBackend::echo("node").await;
+    let json = Request::post("/v3/kv/put")
+        .header("host", "a")
+        .body(full("x"))
+        .unwrap();
+
+    let (put, stream, json, ()) = tokio::join!(
+        call(&rig, Method::Put, &[GRPCIO]),
+        call(&rig, Method::RangeStream, &[GO]),
+        rig.http1(Kind::Node, json),
+        async {
+            rig.until(Kind::Node, "three calls wait", |pool| pool.requests == 3)
+                .await;
+            rig.names.set("nodes", [node.addr]);
+        }
+    );
+
+    assert_eq!([put, stream, json.1], ["node:x"; 3]);
+    assert_eq!(node.count(), 3);
+}
+
+#[tokio::test]
+async fn a_call_whose_time_is_up_gets_the_error_that_its_client_retries() {
+    let rig = Rig::start(config()).await;
+    let deadline = ("grpc-timeout", "20m");
+
+    for method in [Method::Put, Method::Txn, Method::Authenticate] {
+        assert_eq!(call(&rig, method, &[GO, deadline]).await, NO_CONNECTION);
+        let error = call(&rig, method, &[GRPCIO, deadline]).await;
+        assert!(error.ends_with("it was not executed"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_refused_write_is_sent_again_with_its_remaining_time() {
+    let (node, puts) = node_that_refuses_twice(&[NO_LEADER, NOT_EXECUTED]).await;
+    let rig = Rig::nodes(&[&node]).await;
+
+    assert_eq!(
+        call(&rig, Method::Put, &[GRPCIO, ("grpc-timeout", "1H")]).await,
+        "x"
+    );
+
+    let puts = puts.lock();
+    let timeouts: Vec<_> = puts.iter().map(|put| time_left(put).unwrap()).collect();
+    assert!(
+        matches!(timeouts[..], [a, b, c] if a > b && b > c),
+        "{timeouts:?}"
+    );
+    assert!(puts.iter().all(|put| put.contains_key("quorate-balancer-retry")));
+}
+
+#[tokio::test]
+async fn other_errors_of_a_node_reach_the_client() {
+    let cases: [(&[Header], &[Header]); 5] = [
+        (
+            &[("quorate-error", "timed_out"), ("quorate-outcome", "unknown")],
+            &[GRPCIO],
+        ),
+        (&[("quorate-error", "permission_denied"), NOT_EXECUTED], &[GRPCIO]),
+        (&[], &[GRPCIO]),
+        (&[NO_LEADER, NOT_EXECUTED], &[GRPCIO, ("hasleader", "true")]),
+        (&[NO_LEADER, NOT_EXECUTED], &[GRPCIO, ("quorate-client", "1")]),
+    ];
+    for (metadata, headers) in cases {
+        let (node, puts) = node_that_refuses_twice(metadata).await;
+        let rig = Rig::nodes(&[&node]).await;
+
+        assert_eq!(call(&rig, Method::Put, headers).await, "refused", "{metadata:?}");
+        assert_eq!(puts.lock().len(), 1, "{metadata:?} {headers:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_go_client_is_told_to_repeat_an_interrupted_call_only_if_that_is_safe() {
+    let rig = Rig::start(config()).await;
+    rig.names.set("nodes", [hangs_up().await.0]);
+    rig.until_usable(Kind::Node, 1).await;
+
+    for method in [Method::Authenticate, Method::AuthStatus] {
+        assert_eq!(call(&rig, method, &[GO]).await, NO_CONNECTION);
+    }
+    for method in [Method::Put, Method::Txn] {
+        let error = call(&rig, method, &[GO]).await;
+        assert!(error.ends_with("connection lost"), "{error}");
+    }
+}
