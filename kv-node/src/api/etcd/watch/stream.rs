@@ -21,6 +21,7 @@ use kv_proto::{
         WatchCreateRequest, WatchRequest, WatchResponse, watch_create_request::FilterType,
         watch_request::RequestUnion,
     },
+    internals::messages,
 };
 use kv_store::StoreFault;
 use tokio::time::{Interval, MissedTickBehavior, interval_at};
@@ -53,13 +54,13 @@ const REQUESTS_AT_ONCE: usize = 256;
 enum CreateWatchError {
     #[error("{}", in_gos_words(.0))]
     NotAllowed(#[from] ApiError),
-    #[error("etcdserver: mvcc: required revision has been compacted")]
+    #[error("{}", messages::COMPACTED)]
     NegativeRevision,
     #[error("mvcc: watcher range is empty")]
     EmptyRange,
     #[error("mvcc: duplicate watch ID provided on the WatchStream")]
     DuplicateId,
-    #[error("etcdserver: too many requests")]
+    #[error("{}", messages::TOO_MANY_REQUESTS)]
     TooMany,
 }
 
@@ -79,8 +80,8 @@ struct Served {
     progress_notify: bool,
     /// No event has been sent since the last progress report was due.
     is_quiet: bool,
-    /// The revision of the last event that was sent; 0 before the first.
-    last_event: i64,
+    /// The revision of the last event or progress notification that was sent; 0 before the first.
+    last_sent: i64,
 }
 
 impl Served {
@@ -90,13 +91,13 @@ impl Served {
         self.start_revision <= revision + 1
     }
 
-    /// The revision at which etcd's client would resume the watch, if it has received no progress notification.
+    /// The revision at which etcd's client would resume the watch.
     fn resume_revision(&self) -> i64 {
         let first = match self.start_revision {
             0 => self.created_revision,
             start => start,
         };
-        first.max(self.last_event + 1)
+        first.max(self.last_sent + 1)
     }
 }
 
@@ -115,6 +116,8 @@ pub(super) struct WatchStream<R> {
     stop: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Resolves when the stream has to end because it would miss changes. Without a leader, that applies only if the client requires one.
     cut_off: BoxFuture<'static, ApiError>,
+    /// Whether the node had already fallen behind when the stream was opened.
+    opened_behind: bool,
     call: StreamCall,
     ended: bool,
     /// Why the stream has ended, until that is returned.
@@ -131,6 +134,7 @@ enum Happened {
 
 impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     pub(super) fn new(session: Session, requests: R, feed: Feed, needs_leader: bool) -> WatchStream<R> {
+        let opened_behind = *session.node().inner.leadership.serving().left_behind.borrow();
         WatchStream {
             requests,
             requests_ended: false,
@@ -147,6 +151,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                 let first = select(session.retired(), session.left_behind());
                 first.map(|ended| ended.factor_first().0).boxed()
             },
+            opened_behind,
             call: StreamCall::new(&session, Method::Watch),
             session,
             ended: false,
@@ -196,12 +201,14 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     ///
     /// Programs do not expect notifications that they have not requested: Kubernetes, for example, passes them on as bookmarks. So a watch
     /// gets one only if it could not be resumed otherwise. A member that has fallen behind may not know the latest compaction.
+    /// It notifies only the streams that it served before, because a client with a single endpoint
+    /// reconnects again and again.
     fn close(&mut self, why: ApiError) {
-        let is_behind = matches!(why, ApiError::CatchingUp);
+        let fell_behind = matches!(why, ApiError::CatchingUp) && !self.opened_behind;
         let compacted = self.session.node().store().compacted();
         self.queue_waiting_notifications();
         self.report_final_progress(|served| {
-            served.progress_notify || is_behind || served.resume_revision() < compacted
+            served.progress_notify || fell_behind || served.resume_revision() < compacted
         });
         self.end(why.into());
     }
@@ -225,6 +232,9 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                 .all(|served| served.accepts_progress(revision))
             {
                 self.answers.push_back(self.blank(NO_WATCH, revision).into());
+                for served in self.watches.values_mut() {
+                    served.last_sent = revision;
+                }
             }
         }
     }
@@ -331,7 +341,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             answering: Answering { view, fragment_bytes },
             progress_notify: create.progress_notify,
             is_quiet: true,
-            last_event: 0,
+            last_sent: 0,
         };
         if served.progress_notify && self.reports.is_none() {
             let period = self.session.node().watch_progress_interval();
@@ -375,7 +385,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                     return;
                 };
                 served.is_quiet = false;
-                served.last_event = events.last().map_or(served.last_event, |event| event.at.main);
+                served.last_sent = events.last().map_or(served.last_sent, |event| event.at.main);
                 let answering = &self.watches[&id].answering;
                 let answers = answering.answers(events, through, |revision| self.blank(id, revision));
                 self.answers.extend(answers);
@@ -407,10 +417,9 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     /// was told, so an idle watch would otherwise resume at one that may be compacted.
     fn report_final_progress(&mut self, needs_it: impl Fn(&Served) -> bool) {
         for (id, served) in self.watches.iter().filter(|(_, served)| needs_it(served)) {
-            // A client that has the event of that revision resumes after it anyway, and older Go clients would get it twice.
+            // Only progress that advances the resume revision is of any use.
             if let Some(revision) = self.feed.progress(Some(served.key))
-                && served.accepts_progress(revision)
-                && served.last_event < revision
+                && served.resume_revision() <= revision
             {
                 self.answers.push_back(self.blank(*id, revision).into());
             }
@@ -430,6 +439,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                 && let Some(revision) = self.feed.progress(Some(served.key))
                 && served.accepts_progress(revision)
             {
+                served.last_sent = revision;
                 due.push((*id, revision));
             }
         }
