@@ -70,6 +70,9 @@ pub enum ApiError {
     /// The password is correct, but this node cannot issue tokens.
     #[error(transparent)]
     VerifyOnly(#[from] VerifyOnly),
+    /// A user that was created without a password cannot be given one.
+    #[error("the user cannot have a password")]
+    NoPasswordUser,
     /// Like `Refused`, in the Lock or Election service.
     #[error(transparent)]
     RefusedInService(kv_core::Error),
@@ -252,6 +255,12 @@ impl ApiError {
                 Http::INTERNAL_SERVER_ERROR,
                 "password_unavailable",
                 "quorate: this node cannot hash passwords now",
+            ),
+            ApiError::NoPasswordUser => row(
+                Code::FailedPrecondition,
+                Http::CONFLICT,
+                "no_password_user",
+                "quorate: the user was created with --no-password, and cannot have a password",
             ),
             ApiError::VerifyOnly(_) => row(
                 Code::FailedPrecondition,
@@ -610,6 +619,7 @@ mod tests {
             ApiError::CatchingUp,
             ApiError::NoConnection,
             ApiError::WrongAnswer,
+            ApiError::NoPasswordUser,
             ApiError::Login(R::NoLeader),
             ApiError::RefusedInService(Error::LeaseNotFound),
             ApiError::SessionExpired,

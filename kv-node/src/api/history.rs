@@ -10,6 +10,7 @@ use kv_core::{Author, Authorship, KeyRange, KeyWrite};
 use kv_process::time::{self, When};
 use kv_proto::{
     history::{self, History},
+    internals::messages::{FUTURE_TIME, TIME_UNKNOWN},
     rewrite::Change,
 };
 use kv_store::internals::AmbiguousTime;
@@ -213,7 +214,7 @@ async fn around(session: &Session, when: When) -> Result<Around, Problem> {
     let unix_ms = when.unix_ms(now_ms).unwrap_or(now_ms);
     if unix_ms > now_ms + AHEAD_MS_MAX {
         let message = format!(
-            "{} is in the future: it is {} now",
+            "{} {FUTURE_TIME}: it is {} now",
             time::utc(unix_ms),
             time::utc(now_ms)
         );
@@ -253,9 +254,7 @@ pub(super) async fn revision_at(session: &Session, when: When) -> Result<i64, Pr
             ),
             None => "no later revision has a known time".to_owned(),
         };
-        let message = format!(
-            "the revision of that time is compacted, or was written before times were recorded: {known}"
-        );
+        let message = format!("{TIME_UNKNOWN} compacted, or was written before times were recorded: {known}");
         Problem::new(StatusCode::GONE, "time_unknown", message)
     })
 }

@@ -7,7 +7,7 @@ use super::{Node, ProposeError};
 use crate::format::protocol::{Feature, PROTOCOL};
 
 /// Why a feature is refused. Clients recognize the text.
-pub(crate) const NOT_UPGRADED: &str = "a member runs an older release";
+pub(crate) const NOT_UPGRADED: &str = kv_proto::internals::messages::NOT_UPGRADED;
 
 impl Node {
     /// Whether all members are known to speak the protocol of this build or a later one, and `--compatible-with` holds none of

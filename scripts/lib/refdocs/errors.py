@@ -61,8 +61,10 @@ def of_node() -> Iterator[Entry]:
             raise Mismatch(f"{source.path}: cannot read the errors {', '.join(sorted(unread))}")
         for code, http, name, message, outcome in found:
             name = source.string(name)
-            texts = f"`{name}`<br>{markdown.text(source.string(message))}"
-            yield name + (" unknown" if outcome == "unknown" else ""), [texts, grpc_code(code), status(http), outcome]
+            texts = f"`{name}`<br>{markdown.text(source.string(message))}".removesuffix("<br>")
+            # The REST API does not return the errors of gRPC's transport.
+            statuses = [] if source.path.endswith("/transport.rs") else [status(http)]
+            yield name + (" unknown" if outcome == "unknown" else ""), [texts, grpc_code(code), *statuses, outcome]
 
 
 def of_rest_api() -> Iterator[Entry]:
@@ -81,14 +83,23 @@ def of_rest_api() -> Iterator[Entry]:
             yield name, [f"`{name}`", status(http)]
 
 
+def balancer_name(source: Source, variant: str, kind: str | None) -> str:
+    """The identifier in the first match arm that covers an error of the balancer."""
+    for variants, guard, name in re.findall(rf"(ProxyError::[\w:| ]+?)(?: if kind == Kind::(\w+))? => ({NAME})", source.text):
+        if f"ProxyError::{variant}" in variants.split(" | ") and guard in ("", kind):
+            return source.string(name)
+    raise Mismatch(f"{source.path}: cannot read the identifier of ProxyError::{variant}")
+
+
 def of_balancer() -> Iterator[Entry]:
     source = rust.containing("loadbalancer", "enum ProxyError ")
     arms = list(re.finditer(r"\(ProxyError::(\w+), (?:Kind::(\w+)|_)\) =>\s*\{?\s*row\(", source.text))
-    if len(arms) != len(re.findall(r"ProxyError::\w+.*=>", source.text)):
+    if len(arms) != len(re.findall(r"\(ProxyError::\w+.*=>", source.text)):
         raise Mismatch(f"{source.path}: cannot read all arms for ProxyError")
     for arm in arms:
         http, code, outcome, message = rust.items(source.text, arm.end())
-        cells = [markdown.text(source.string(message)), grpc_code(code), status(http), source.string(outcome).replace("_", " ")]
+        texts = f"`{balancer_name(source, arm[1], arm[2])}`<br>{markdown.text(source.string(message))}"
+        cells = [texts, grpc_code(code), status(http), source.string(outcome).replace("_", " ")]
         yield " ".join(filter(None, arm.groups())), cells
 
 

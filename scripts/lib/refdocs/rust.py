@@ -64,6 +64,8 @@ class Source:
         *modules, name = name.split("::")
         if not modules and (own := list(definitions([self], name))):
             return self, only(own, f"{name} in {self.path}").expression
+        if modules == ["messages"]:
+            modules = ["kv_proto", "messages"]
         is_foreign = modules and modules[0].startswith("kv_")
         crate = modules[0].replace("kv_", "crates/") if is_foreign else self.crate
         found = list(definitions(sources(crate), name))

@@ -12,6 +12,7 @@ use tonic_health::pb::{
 };
 
 use super::probes;
+use crate::api::errors::transport;
 use crate::api::request::calls::Api;
 
 /// How often a watched state is checked.
@@ -48,7 +49,7 @@ impl Health for HealthService {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
         match state(&self.0, &request.get_ref().service).await {
-            ServingStatus::ServiceUnknown => Err(Status::not_found("unknown service")),
+            ServingStatus::ServiceUnknown => Err(transport::UNKNOWN_SERVICE.into()),
             state => Ok(Response::new(response(state))),
         }
     }

@@ -23,7 +23,7 @@ use tonic::{Status, body::Body, metadata::MetadataMap};
 use tower::Service;
 
 use super::{KV_PATH, behind_tonic, kv::KvService};
-use crate::{api::server::PREFIX_BYTES, runtime::blocking::block_in_place};
+use crate::{api::errors::transport, api::server::PREFIX_BYTES, runtime::blocking::block_in_place};
 
 /// Larger responses are encoded on a thread that serves no other request.
 const LARGE_BYTES: usize = 4 << 20;
@@ -103,8 +103,7 @@ async fn answer<'a, In: Message + Default, Out: Message>(
     let request = tonic::Request::from_parts(metadata, extensions, decode(message)?);
     let (_, message, extensions) = method(request).await?.into_parts();
     let length = message.encoded_len();
-    let prefix =
-        u32::try_from(length).map_err(|_| Status::resource_exhausted("the response exceeds 4 GiB"))?;
+    let prefix = u32::try_from(length).map_err(|_| transport::RESPONSE_TOO_LARGE)?;
     let mut encoded = BytesMut::with_capacity(PREFIX_BYTES + length);
     encoded.put_u8(0);
     encoded.put_u32(prefix);

@@ -97,12 +97,20 @@ impl LockQueue {
 
     /// Adds an entry for a lease, or finds the existing one. If `lease` is 0, creates a lease.
     pub(super) async fn join(&self, session: &Session, lease: i64, value: Bytes) -> Result<Joined, ApiError> {
-        let is_own_lease = lease == 0;
-        let lease = if is_own_lease {
-            lease::grant(session, 0, OWN_LEASE_TTL_S).await?.1
-        } else {
-            lease
-        };
+        if lease != 0 {
+            return self.add_entry(session, lease, value).await;
+        }
+
+        let (_, lease, _) = lease::grant(session, 0, OWN_LEASE_TTL_S).await?;
+        let mut joined = self
+            .add_entry(session, lease, value)
+            .await
+            .map_err(ApiError::after_write)?;
+        joined.entry.is_own_lease = true;
+        Ok(joined)
+    }
+
+    async fn add_entry(&self, session: &Session, lease: i64, value: Bytes) -> Result<Joined, ApiError> {
         let key = self.key(lease);
         let txn = Txn {
             compare: vec![created(&key, 0)],
@@ -131,7 +139,7 @@ impl LockQueue {
             key,
             revision,
             lease,
-            is_own_lease,
+            is_own_lease: false,
         };
         Ok(Joined {
             entry,
@@ -144,7 +152,8 @@ impl LockQueue {
     /// return to it.
     ///
     /// # Errors
-    /// [`ApiError::SessionExpired`] if the entry itself disappears.
+    /// [`ApiError::SessionExpired`] if the entry itself disappears. The entry has been written, so
+    /// every error is wrapped in [`ApiError::AfterWrite`].
     pub(super) async fn wait(&self, session: &Session, entry: &QueueEntry) -> Result<(), ApiError> {
         let mut leave = Leave {
             session: session.clone(),
@@ -165,7 +174,7 @@ impl LockQueue {
         if keeps {
             leave.entry = None;
         }
-        waited
+        waited.map_err(ApiError::after_write)
     }
 
     async fn turn(&self, session: &Session, entry: &QueueEntry) -> Result<(), ApiError> {
@@ -235,10 +244,15 @@ pub(super) fn is_still_subscribed<T>(change: Result<T, SubscriptionError>) -> Re
 /// Converts errors to those that etcd returns from these services: there, they are clients of the KV service, and
 /// the client library drops the gRPC code.
 pub(super) fn in_service<T>(result: Result<T, ApiError>) -> Result<T, ApiError> {
-    result.map_err(|error| match error {
+    result.map_err(service_error)
+}
+
+fn service_error(error: ApiError) -> ApiError {
+    match error {
         ApiError::Refused(error) => ApiError::RefusedInService(error),
+        ApiError::AfterWrite(error) => service_error(*error).after_write(),
         error => error,
-    })
+    }
 }
 
 /// A compare that succeeds if the key was created at this revision; 0 means that the key does not exist.

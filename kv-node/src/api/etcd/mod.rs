@@ -37,6 +37,7 @@ use tower::Service;
 
 use super::{
     admin::health,
+    errors::transport,
     request::{calls::Api, guard::guard},
 };
 use auth::AuthService;
@@ -120,22 +121,15 @@ where
 
 /// Replaces tonic's error. It is in the headers of a response without a body, so all other responses cost only one
 /// lookup.
-fn correct(mut response: Response<Body>) -> Response<Body> {
-    let headers = response.headers_mut();
+fn correct(response: Response<Body>) -> Response<Body> {
+    let headers = response.headers();
     let out_of_range = HeaderValue::from(Code::OutOfRange as i32);
     if headers.get(Status::GRPC_STATUS) == Some(&out_of_range)
         && headers
             .get(Status::GRPC_MESSAGE)
             .is_some_and(|message| message.as_bytes().starts_with(b"Error,"))
     {
-        headers.insert(
-            Status::GRPC_STATUS,
-            HeaderValue::from(Code::ResourceExhausted as i32),
-        );
-        headers.insert(
-            Status::GRPC_MESSAGE,
-            HeaderValue::from_static("grpc: received message larger than max"),
-        );
+        return Status::from(transport::MESSAGE_TOO_LARGE).into_http();
     }
     response
 }

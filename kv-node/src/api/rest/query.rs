@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use http::{HeaderMap, Uri};
 use kv_process::time::{self, When};
+use kv_proto::internals::messages::UNKNOWN_PARAMETER;
 
 use super::text::percent_decode;
 use crate::api::{
@@ -222,7 +223,7 @@ fn bad(message: String) -> Problem {
 
 fn unknown(name: &str, known: &[&str]) -> Problem {
     bad(format!(
-        "unknown query parameter {name:?}; supported here: {}",
+        "{UNKNOWN_PARAMETER} {name:?}; supported here: {}",
         known.join(", ")
     ))
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http::StatusCode;
-use kv_proto::rewrite::REWRITE_BYTES_MAX;
+use kv_proto::{internals::messages, rewrite::REWRITE_BYTES_MAX};
 
 use crate::{
     api::{errors::ApiError, web::problem::Problem},
@@ -52,34 +52,33 @@ impl From<RewriteError> for Problem {
                 at,
                 is_since_undone,
             } => {
-                let since = if is_since_undone {
-                    "the revision to undo"
+                let has_changed = if is_since_undone {
+                    messages::CHANGED_SINCE_UNDONE
                 } else {
-                    "the preview"
+                    messages::CHANGED_SINCE_PREVIEW
                 };
-                changed(format!(
-                    "key {} has changed since {since}, at revision {at}",
-                    quoted(&key)
-                ))
+                changed(format!("key {} {has_changed}, at revision {at}", quoted(&key)))
             }
             RewriteError::Repeated { key, at, is_part } => changed(format!(
-                "key {} has changed at revision {at}, which is {}",
+                "key {} has changed at revision {at}, which {}",
                 quoted(&key),
                 if is_part {
-                    "a part of the same undo"
+                    messages::PARTLY_UNDONE
                 } else {
-                    "the same undo"
+                    messages::ALREADY_UNDONE
                 }
             )),
             RewriteError::Overtaken(key) => {
                 let key = key.map_or("a key".to_owned(), |key| format!("key {}", quoted(&key)));
                 changed(format!(
-                    "{key} keeps being written while the change is on its way"
+                    "{key} {} while the change is on its way",
+                    messages::KEEPS_CHANGING
                 ))
             }
             RewriteError::Compacted { oldest } => {
                 let message = format!(
-                    "the history that this needs has been compacted: the oldest revision left is {oldest}"
+                    "{}: the oldest revision left is {oldest}",
+                    messages::HISTORY_COMPACTED
                 );
                 Problem::new(StatusCode::GONE, "history_compacted", message)
             }
@@ -92,7 +91,8 @@ impl From<RewriteError> for Problem {
 /// The error for a rewrite beyond its limit.
 pub(in crate::api) fn too_large() -> Problem {
     let message = format!(
-        "too much for one revision: its keys and values exceed {} MiB",
+        "{}: its keys and values exceed {} MiB",
+        messages::TOO_MANY_CHANGES,
         REWRITE_BYTES_MAX >> 20
     );
     Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too_many_changes", message)

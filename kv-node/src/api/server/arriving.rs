@@ -22,6 +22,7 @@ use tokio::time::{Sleep, sleep};
 use tonic::Status;
 
 use super::{SMALL_BYTES, no_room};
+use crate::api::errors::transport;
 use crate::telemetry::metrics::Traffic;
 
 /// How long a client may pause in the middle of a message.
@@ -124,7 +125,7 @@ impl Message {
         let pause = self.pause.get_or_insert_with(|| Box::pin(sleep(PAUSE_MAX)));
         pause
             .poll_unpin(context)
-            .map(|()| Status::deadline_exceeded("the request did not arrive in time"))
+            .map(|()| transport::REQUEST_TIMED_OUT.into())
     }
 }
 

@@ -38,7 +38,10 @@ use tonic::Status;
 use tower::Service;
 
 use crate::{
-    consensus::peer::network::member_of, runtime::urls::Listen, security::auth::ConnectionInfo,
+    api::errors::{ApiError, transport},
+    consensus::peer::network::member_of,
+    runtime::urls::Listen,
+    security::auth::ConnectionInfo,
     telemetry::metrics::Traffic,
 };
 pub(crate) use arriving::{Arriving, PREFIX_BYTES};
@@ -259,6 +262,7 @@ pub async fn serve<S>(
                     }
                     Err(refusal) => refusal.into_http(),
                 };
+                transport::add_missing_metadata(response.headers_mut());
                 if let Some(traced) = traced {
                     traced.answered(&response);
                 }
@@ -290,5 +294,5 @@ fn is_grpc(headers: &HeaderMap) -> bool {
 
 /// The error if there is no memory for a client's messages, with etcd's text for an overloaded server.
 fn no_room() -> Status {
-    Status::resource_exhausted("etcdserver: too many requests")
+    ApiError::NoMemory.into()
 }

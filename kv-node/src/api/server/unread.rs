@@ -25,10 +25,8 @@ use kv_serve::{Place, Room, ends_with};
 use tonic::Status;
 
 use super::{SMALL_BYTES, memory::Reservation, no_room};
+use crate::api::errors::transport;
 use crate::telemetry::metrics::Traffic;
-
-/// The error of a gRPC call whose response does not fit into the memory for clients.
-const NOT_SENT: &str = "quorate: no memory for the response, because too many responses are unread: the request may have been executed";
 
 /// In the extensions of a response whose body divides large messages into frames itself. Such a message counts towards the
 /// limit like any other, because the body holds what it is made from.
@@ -147,7 +145,7 @@ impl Unread {
             return Err(no_room().into());
         }
         let mut trailers = http::HeaderMap::new();
-        Status::unavailable(NOT_SENT).add_header(&mut trailers)?;
+        Status::from(transport::RESPONSE_NOT_SENT).add_header(&mut trailers)?;
         Ok(Frame::trailers(trailers))
     }
 }
@@ -176,7 +174,12 @@ impl http_body::Body for Unread {
         }
         let data = match frame.into_data() {
             Ok(data) => data,
-            Err(frame) => return Poll::Ready(Some(Ok(frame))),
+            Err(mut frame) => {
+                if let Some(trailers) = frame.trailers_mut() {
+                    transport::add_missing_metadata(trailers);
+                }
+                return Poll::Ready(Some(Ok(frame)));
+            }
         };
         if this.awaited_bytes == 0 {
             let announced = this.next_message.as_ref().map_or(0, NextMessage::take);

@@ -26,6 +26,7 @@ use super::{
     responses::Answer,
 };
 use crate::{
+    api::errors::transport,
     api::server::{NextMessage, PREFIX_BYTES, SMALL_BYTES},
     watch::Priority,
 };
@@ -187,8 +188,7 @@ impl WatchBody {
 
 /// Writes a response up to its events.
 fn begin(answer: &Answer, data: &mut Vec<u8>) -> Result<(), Status> {
-    let length =
-        u32::try_from(answer.bytes).map_err(|_| Status::resource_exhausted("the response exceeds 4 GiB"))?;
+    let length = u32::try_from(answer.bytes).map_err(|_| transport::RESPONSE_TOO_LARGE)?;
     let copied = if answer.bytes < SLICE_BYTES_MIN {
         answer.bytes
     } else {
