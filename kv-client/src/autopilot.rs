@@ -11,6 +11,7 @@ use kv_proto::copies::Copies;
 use kv_proto::{
     cluster::{Cluster, Next},
     diagnosis::Finding,
+    internals::messages,
     was_no_grpc,
 };
 use serde::{Deserialize, de::DeserializeOwned};
@@ -340,7 +341,7 @@ pub(crate) fn move_on(status: Status) -> Status {
     if !is_turned_away(&status) {
         return status;
     }
-    let mut retried = Status::unavailable("etcdserver: no leader");
+    let mut retried = Status::unavailable(messages::NO_LEADER);
     if let Ok(reason) = status.message().parse() {
         retried.metadata_mut().insert("quorate-reason", reason);
     }

@@ -1,9 +1,11 @@
 //! Classifies failed attempts, which decides what can be retried.
 //!
 //! A write is retried only if it was not sent, or if the server's response excludes that it was executed.
-//! Responses that are not listed here count as possibly executed.
+//! Nodes and balancers state the outcome in the metadata. Errors of etcd and of releases up to
+//! 0.1.4 count as possibly executed, unless their code or message is listed here.
 
 use http::StatusCode;
+use kv_proto::internals::{ErrorCode, NOT_EXECUTED, OUTCOME_HEADER, messages};
 use tonic::{Code, Status};
 
 use crate::connection::{DialError, SendError};
@@ -17,9 +19,12 @@ pub enum Kind {
     NoLeader,
     /// Rejected because a queue is full; not executed. A later attempt may work.
     Busy,
+    /// The server has timed out or is stopping, and states that the request was not executed.
+    /// Another endpoint or a later attempt may work.
+    Unavailable,
     /// Rejected because of its content; not executed. It will be rejected again.
     Rejected,
-    /// The server is not a store, so nothing was executed. Another endpoint may be one.
+    /// The server is not a working store, and nothing was executed. Another endpoint may be one.
     Foreign,
     /// No response arrived, or the server does not know the outcome. It may have been executed.
     Lost,
@@ -31,7 +36,12 @@ impl Kind {
     /// Whether the request has certainly changed nothing, so that a write can be retried.
     pub fn is_certainly_not_executed(self) -> bool {
         match self {
-            Kind::Unreachable | Kind::NoLeader | Kind::Busy | Kind::Rejected | Kind::Foreign => true,
+            Kind::Unreachable
+            | Kind::NoLeader
+            | Kind::Busy
+            | Kind::Unavailable
+            | Kind::Rejected
+            | Kind::Foreign => true,
             Kind::Lost | Kind::Faulty => false,
         }
     }
@@ -62,6 +72,16 @@ impl From<Status> for Failure {
     fn from(status: Status) -> Failure {
         let source = std::error::Error::source(&status);
         let kind = match source.map(|source| source.downcast_ref::<SendError>()) {
+            // h2 exposes the reason in a GOAWAY frame only as a part of its own message.
+            Some(Some(SendError::Refused(_)))
+                if status.message().contains(messages::TOO_MANY_CONNECTIONS) =>
+            {
+                return Failure {
+                    kind: Kind::Unreachable,
+                    code: Code::Unavailable,
+                    message: messages::TOO_MANY_CONNECTIONS.to_owned(),
+                };
+            }
             Some(Some(SendError::NotSent(..) | SendError::Refused(_))) => Kind::Unreachable,
             Some(Some(SendError::NotGrpc(http))) => {
                 return Failure {
@@ -72,7 +92,7 @@ impl From<Status> for Failure {
             }
             // Any other local error occurs after the request was sent: the response was cut off.
             Some(_) => Kind::Lost,
-            None => of_answer(status.code(), status.message()),
+            None => classify_response(&status),
         };
         // A node that is catching up says "no leader", which every release retries, and adds the real reason.
         let reason = status.metadata().get("quorate-reason");
@@ -84,34 +104,6 @@ impl From<Status> for Failure {
         }
     }
 }
-
-/// etcd's messages that exclude execution although their code does not, or that another endpoint may answer
-/// differently (api/v3/rpctypes/error.go). `etcdserver: leader changed` and `etcdserver: server stopped` are absent,
-/// because they can occur after the proposal. The last ones are the balancer's messages for requests that it has not
-/// forwarded (`loadbalancer::answer`). For unknown outcomes it uses etcd's messages, which are not in this table.
-const NOT_EXECUTED: [(&str, Kind); 11] = [
-    ("etcdserver: no leader", Kind::NoLeader),
-    ("etcdserver: not leader", Kind::NoLeader),
-    ("etcdserver: rpc not supported for learner", Kind::NoLeader),
-    ("etcdserver: too many requests", Kind::Busy),
-    ("quorate: too many logins at once, try again", Kind::Busy),
-    ("etcdserver: unhealthy cluster", Kind::Rejected),
-    ("etcdserver: not capable", Kind::Rejected),
-    ("etcdserver: corrupt cluster", Kind::Rejected),
-    (
-        "no storage node could take the request: it was not executed",
-        Kind::NoLeader,
-    ),
-    (
-        "no web app could take the request: nothing was changed",
-        Kind::Foreign,
-    ),
-    ("gRPC needs HTTP/2", Kind::Rejected),
-];
-
-/// A server can execute a request and then find that the response is too large. grpc-go reports that with a
-/// code that otherwise means that the request was rejected.
-const ANSWER_TOO_LARGE: &str = "trying to send message larger than max";
 
 /// Classifies a response that is not gRPC by its HTTP status. It may come from a proxy whose server has
 /// received the request, unless the status blames the request.
@@ -125,13 +117,46 @@ fn of_http(status: StatusCode) -> Kind {
 }
 
 /// Classifies an error sent by the server itself.
-fn of_answer(code: Code, message: &str) -> Kind {
-    if let Some((_, kind)) = NOT_EXECUTED.iter().find(|(text, _)| *text == message) {
-        return *kind;
+fn classify_response(status: &Status) -> Kind {
+    let by_error = ErrorCode::from_status(status).and_then(classify_refusal);
+    let by_code = classify_grpc_code(status.code());
+
+    match status.metadata().get(OUTCOME_HEADER) {
+        Some(outcome) if outcome == NOT_EXECUTED => by_error.unwrap_or(match by_code {
+            Kind::Lost => Kind::Unavailable,
+            // Another node may be able to serve the request.
+            Kind::Faulty if status.code() == Code::Internal => Kind::Foreign,
+            _ => Kind::Rejected,
+        }),
+        Some(_) if by_code == Kind::Lost => Kind::Lost,
+        Some(_) => Kind::Faulty,
+        // grpc-go reports this after it has executed the request, with the code of a rejection.
+        None if status.message().contains(messages::RESPONSE_TOO_LARGE) => Kind::Faulty,
+        None => by_error.unwrap_or(by_code),
     }
-    if message.contains(ANSWER_TOO_LARGE) {
-        return Kind::Faulty;
+}
+
+/// Classifies the errors that exclude execution although their gRPC code does not, or that another
+/// endpoint may not return. etcd's `leader changed` and `server stopped` are not among them,
+/// because they can occur after the proposal.
+fn classify_refusal(error: ErrorCode) -> Option<Kind> {
+    match error {
+        ErrorCode::NoLeader
+        | ErrorCode::NotLeader
+        | ErrorCode::NotForLearners
+        | ErrorCode::CatchingUp
+        | ErrorCode::NoBackend => Some(Kind::NoLeader),
+        ErrorCode::TooManyRequests | ErrorCode::TooManyLogins => Some(Kind::Busy),
+        ErrorCode::Unhealthy
+        | ErrorCode::NotCapable
+        | ErrorCode::Corrupt
+        | ErrorCode::UnsupportedProtocol => Some(Kind::Rejected),
+        ErrorCode::NoWebApp => Some(Kind::Foreign),
+        _ => None,
     }
+}
+
+fn classify_grpc_code(code: Code) -> Kind {
     match code {
         Code::InvalidArgument
         | Code::NotFound
@@ -271,5 +296,52 @@ mod tests {
     fn a_response_that_broke_off_is_lost() {
         let status = Status::from_error(Box::new(std::io::Error::other("reset by peer")));
         assert_eq!(Failure::from(status).kind, Kind::Lost);
+    }
+
+    #[test]
+    fn metadata_takes_precedence_over_the_message() {
+        let no_leader = "etcdserver: no leader";
+        for (code, message, name, outcome, expected) in [
+            (
+                Code::Unavailable,
+                "reworded",
+                "no_leader",
+                "not-executed",
+                Kind::NoLeader,
+            ),
+            (Code::Unavailable, no_leader, "no_leader", "unknown", Kind::Lost),
+            (
+                Code::Unavailable,
+                no_leader,
+                "no_leader",
+                "new-outcome",
+                Kind::Lost,
+            ),
+            (
+                Code::Unavailable,
+                "",
+                "stopped",
+                "not-executed",
+                Kind::Unavailable,
+            ),
+            (Code::Unknown, "", "new_error", "not-executed", Kind::Rejected),
+            (Code::Internal, "", "store_failed", "not-executed", Kind::Foreign),
+            (
+                Code::ResourceExhausted,
+                "",
+                "response_too_large",
+                "unknown",
+                Kind::Faulty,
+            ),
+        ] {
+            let mut status = Status::new(code, message);
+            status
+                .metadata_mut()
+                .insert("quorate-error", name.parse().unwrap());
+            status
+                .metadata_mut()
+                .insert("quorate-outcome", outcome.parse().unwrap());
+            assert_eq!(Failure::from(status).kind, expected, "{name} {outcome}");
+        }
     }
 }

@@ -37,7 +37,7 @@ pub enum Error {
         /// Which endpoints failed last, and how.
         message: String,
     },
-    /// A read timed out, or the login before a write. Nothing was changed.
+    /// A read timed out, or a step before a write, such as the login. Nothing was changed.
     #[error("{message}")]
     Timeout {
         /// How long the client tried, and the last failures.

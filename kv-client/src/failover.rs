@@ -13,6 +13,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use kv_proto::etcdserverpb::MemberListRequest;
+use kv_proto::internals::messages;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::{Code, Status};
 
@@ -193,7 +194,7 @@ pub(crate) fn of_one(failure: Failure) -> Error {
         Kind::Unreachable | Kind::NoLeader => Error::NoQuorum {
             message: failure.message,
         },
-        Kind::Lost => Error::Timeout {
+        Kind::Lost | Kind::Unavailable => Error::Timeout {
             message: failure.message,
         },
         Kind::Busy | Kind::Rejected | Kind::Foreign | Kind::Faulty => rejected(failure),
@@ -224,7 +225,9 @@ where
             Ok(Err(status)) => status.into(),
             Err(_) => return Err(unanswered(connection, started.elapsed())),
         };
-        if failure.kind == Kind::Unreachable && !is_redialled {
+        // A server at its connection limit would refuse the new connection too.
+        let is_full = failure.message == messages::TOO_MANY_CONNECTIONS;
+        if failure.kind == Kind::Unreachable && !is_redialled && !is_full {
             is_redialled = true;
         } else if pool.auth().is_outdated(&failure) && !is_signed_again {
             is_signed_again = true;
@@ -266,7 +269,9 @@ fn unanswered(connection: &Connection, after: Duration) -> Failure {
 
 fn note(pool: &Pool, index: usize, failure: &Failure) {
     match failure.kind {
-        Kind::Unreachable | Kind::NoLeader | Kind::Foreign | Kind::Lost => pool.failed(index),
+        Kind::Unreachable | Kind::NoLeader | Kind::Unavailable | Kind::Foreign | Kind::Lost => {
+            pool.failed(index)
+        }
         Kind::Busy | Kind::Rejected | Kind::Faulty => {}
     }
 }
@@ -378,9 +383,9 @@ impl Record {
             .map(|(_, failure)| failure.message.as_str())
             .collect::<Vec<_>>()
             .join("; ");
-        // Of a write, only the login can time out without an unknown outcome.
+        // Of a write, only the steps before the proposal can time out without an unknown outcome.
         let is_late = |(_, failure): &(usize, Failure)| failure.code == Code::DeadlineExceeded;
-        if self.is_any(Kind::Lost) || self.failures.iter().any(is_late) {
+        if self.is_any(Kind::Lost) || self.is_any(Kind::Unavailable) || self.failures.iter().any(is_late) {
             return Error::Timeout {
                 message: format!("no response after {after} ({all})"),
             };

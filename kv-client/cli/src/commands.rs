@@ -4,11 +4,12 @@ use std::io::{IsTerminal, Write};
 
 use kv_process::errln;
 use kv_proto::etcdserverpb::{CompactionRequest, RangeResponse, ResponseHeader, request_op::Request};
+use kv_proto::internals::ErrorCode;
 
 use super::{
     all_keys::{self, deletes_all_keys, is_all_keys},
     caller::Caller,
-    exit::{Exit, Failure},
+    exit::{Exit, Failure, rejection_code},
     fields,
     forms::Forms,
     global::{Global, WriteOut},
@@ -262,7 +263,11 @@ fn unread(error: Error, consistency: Consistency) -> Failure {
         _ if failure.is_of_quorum() && consistency == Consistency::Linearizable => {
             "; --consistency s needs no quorum"
         }
-        Error::Rejected { message, .. } if message.contains("required revision") => {
+        _ if matches!(
+            rejection_code(&error),
+            Some(ErrorCode::Compacted | ErrorCode::FutureRevision)
+        ) =>
+        {
             "; omit --rev to read the current revision"
         }
         Error::Rejected { message, .. } if message.contains("decoded message length") => {

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use kv_client::{Error, LeaseLoss};
 use kv_process::plain::plain;
+use kv_proto::internals::ErrorCode;
 
 use crate::hints::{connection_hint, rejection_hint};
 
@@ -74,9 +75,14 @@ impl Failure {
         }
     }
 
+    /// The server's error that has caused the failure, if it is a known one.
+    pub(crate) fn error_code(&self) -> Option<ErrorCode> {
+        ErrorCode::find_in(&self.what)
+    }
+
     /// Whether the user lacks a permission.
     pub(crate) fn is_denied(&self) -> bool {
-        self.what.ends_with("etcdserver: permission denied")
+        self.error_code() == Some(ErrorCode::PermissionDenied)
     }
 
     /// Whether the servers can be reached, but may lack a leader.
@@ -86,6 +92,15 @@ impl Failure {
 
     pub(crate) fn usage(what: impl Into<String>, hint: impl Into<String>) -> Failure {
         Failure::new(Exit::Usage, what, hint)
+    }
+}
+
+/// Why a server has rejected a request. The released [`Error`] has no field for the identifier, so
+/// it is recovered from the message.
+pub(crate) fn rejection_code(error: &Error) -> Option<ErrorCode> {
+    match error {
+        Error::Rejected { message, .. } => ErrorCode::find_in(message),
+        _ => None,
     }
 }
 

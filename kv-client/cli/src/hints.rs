@@ -1,11 +1,16 @@
-//! Chooses the hint for an error by matching its message.
+//! Chooses the hint for an error by its code. Failures to connect have only a message.
 
+use kv_proto::internals::{ErrorCode, messages};
 use kv_tls::internals::FROM_PEER_CA;
 use tonic::Code;
 
 /// What to do if no server has answered, for a reason that is not the lack of a leader.
 pub(crate) fn connection_hint(message: &str) -> Option<&'static str> {
-    const HINTS: [(&str, &str); 15] = [
+    const HINTS: [(&str, &str); 16] = [
+        (
+            messages::TOO_MANY_CONNECTIONS,
+            "the server has reached its connection limit: try again, add other nodes to --endpoints, or raise its limit on open files",
+        ),
         (
             FROM_PEER_CA,
             "this is the peer port; use the client port, 2379 by default",
@@ -75,139 +80,102 @@ pub(crate) fn connection_hint(message: &str) -> Option<&'static str> {
     found.map(|(_, hint)| *hint)
 }
 
-/// What to do about a rejected request, depending on etcd's message.
+/// What to do about a rejected request.
 pub(crate) fn rejection_hint(code: Code, message: &str) -> &'static str {
-    const HINTS: [(&str, &str); 36] = [
+    ErrorCode::find_in(message)
+        .and_then(server_error_hint)
+        .or_else(|| client_error_hint(message))
+        .unwrap_or_else(|| general_hint(code))
+}
+
+fn server_error_hint(error: ErrorCode) -> Option<&'static str> {
+    Some(match error {
+        ErrorCode::ChangedSinceUndone => {
+            "nothing was changed; --keep-later undoes the rest and leaves such keys alone, and --force overwrites them"
+        }
+        ErrorCode::PartlyUndone => {
+            "nothing was changed; if that undo was interrupted, --in-parts continues it"
+        }
+        ErrorCode::AlreadyUndone => "nothing was changed; this revision has already been undone",
+        ErrorCode::KeepsChanging => {
+            "nothing was changed; stop the program that writes it, or leave that key out"
+        }
+        ErrorCode::UnknownParameter => {
+            "nothing was changed; this needs a later release of Quorate on the nodes"
+        }
+        ErrorCode::ChangedSincePreview => "nothing was changed; run the command again for a new preview",
+        ErrorCode::TooManyChanges => {
+            "nothing was changed; run the command again, which then offers --in-parts"
+        }
+        ErrorCode::NotUpgraded => {
+            "nothing was changed; finish the upgrade of all members first, and start them without --compatible-with"
+        }
+        ErrorCode::SortedStream => "omit --stream",
+        ErrorCode::EmptyKey => "use a key that is not empty",
+        ErrorCode::RequestTooLarge | ErrorCode::MessageTooLarge | ErrorCode::ResponseTooLarge => {
+            "keep requests below the server's limit, 1.5 MiB by default"
+        }
+        ErrorCode::TooManyOperations => "split it into several transactions",
+        ErrorCode::DuplicateKey => "write each key only once in a transaction",
+        ErrorCode::HistoryCompacted => {
+            "undo needs the revision before the one to undo; `revert --from` reads earlier values from an archive or a backup"
+        }
+        ErrorCode::FutureTime => "check the time zone: without one, a time is local to this machine",
+        ErrorCode::Compacted => "the history up to that revision has been discarded; use a newer revision",
+        ErrorCode::FutureRevision => "the store has not reached that revision yet; use an older one",
+        ErrorCode::LeaseNotFound => "use the hexadecimal ID of a lease that has not expired",
+        ErrorCode::UserEmpty => "the cluster requires authentication: use --user",
+        ErrorCode::AuthenticationFailed => "check --user and its password",
+        ErrorCode::PermissionDenied => {
+            "use a user with a role that permits it; commands about the whole cluster need the root role"
+        }
+        ErrorCode::RootUserNotExist => "create it with `user add root`, and `user grant-role root root`",
+        ErrorCode::RootRoleNotExist => "grant it with `user grant-role root root`",
+        ErrorCode::SnapshotRead => {
+            "the rest is freed automatically after that; to free it sooner, run defrag again once the backup or snapshot is complete"
+        }
+        ErrorCode::NoWebApp => "this is a balancer's web port; use its client port, 2379 by default",
+        ErrorCode::TimeUnknown => "use a later time, or a revision: `history` lists them",
+        ErrorCode::NotPromoted => {
+            "it replicates another cluster, or another cluster has taken over: see `status`; --consistency s reads its local data. If it is following, `standby promote` or `migrate --cutover` promotes it"
+        }
+        ErrorCode::Corrupt => {
+            "the alarm CORRUPT is raised: a member has different data, or `migrate --cutover` has moved this cluster; see `alarm list`"
+        }
+        ErrorCode::DiskFull => "free space on that node's disk, and try again",
+        ErrorCode::NoSpace => {
+            "the disk or the quota of a node is full: `status` shows NOSPACE for that node; free disk space there, or delete keys and compact"
+        }
+        _ => return None,
+    })
+}
+
+/// The hint for a rejection that the client can make itself, and that therefore has no code.
+fn client_error_hint(message: &str) -> Option<&'static str> {
+    const HINTS: &[(&str, &str)] = &[
         (
             "it runs etcd or an older release",
             "this command needs a server that runs this release of Quorate",
         ),
         (
-            "since the revision to undo",
-            "nothing was changed; --keep-later undoes the rest and leaves such keys alone, and --force overwrites them",
-        ),
-        (
-            "a part of the same undo",
-            "nothing was changed; if that undo was interrupted, --in-parts continues it",
-        ),
-        (
-            "is the same undo",
-            "nothing was changed; this revision has already been undone",
-        ),
-        (
             "if that is a time since 1970",
             "a number without @ or a unit is a revision",
         ),
-        (
-            "keeps being written",
-            "nothing was changed; stop the program that writes it, or leave that key out",
-        ),
-        (
-            "unknown query parameter",
-            "nothing was changed; this needs a later release of Quorate on the nodes",
-        ),
-        (
-            "has changed since the preview",
-            "nothing was changed; run the command again for a new preview",
-        ),
-        (
-            "too much for one revision",
-            "nothing was changed; run the command again, which then offers --in-parts",
-        ),
-        (
-            "a member runs an older release",
-            "nothing was changed; finish the upgrade of all members first, and start them without --compatible-with",
-        ),
         ("--max-request-bytes is", "nothing was sent; raise that limit"),
-        ("RangeStream does not support", "omit --stream"),
-        ("key is not provided", "use a key that is not empty"),
-        (
-            "request is too large",
-            "keep requests below the server's limit, 1.5 MiB by default",
-        ),
-        (
-            "larger than max",
-            "keep requests below the server's limit, 1.5 MiB by default",
-        ),
-        ("too many operations", "split it into several transactions"),
-        ("duplicate key", "write each key only once in a transaction"),
-        (
-            "the history that this needs",
-            "undo needs the revision before the one to undo; `revert --from` reads earlier values from an archive or a backup",
-        ),
-        (
-            "is in the future",
-            "check the time zone: without one, a time is local to this machine",
-        ),
-        (
-            "has been compacted",
-            "the history up to that revision has been discarded; use a newer revision",
-        ),
-        (
-            "future revision",
-            "the store has not reached that revision yet; use an older one",
-        ),
-        (
-            "lease not found",
-            "use the hexadecimal ID of a lease that has not expired",
-        ),
-        (
-            "user name is empty",
-            "the cluster requires authentication: use --user",
-        ),
-        ("authentication failed", "check --user and its password"),
-        (
-            "permission denied",
-            "use a user with a role that permits it; commands about the whole cluster need the root role",
-        ),
-        (
-            "root user does not exist",
-            "create it with `user add root`, and `user grant-role root root`",
-        ),
-        (
-            "root user does not have root role",
-            "grant it with `user grant-role root root`",
-        ),
         (
             "not a store's client port",
             "use the client port of a node or balancer, 2379 by default",
         ),
         (
-            "not all space is free yet",
-            "the rest is freed automatically after that; to free it sooner, run defrag again once the backup or snapshot is complete",
-        ),
-        (
-            "no web app could take",
-            "this is a balancer's web port; use its client port, 2379 by default",
-        ),
-        (
-            "the revision of that time is",
-            "use a later time, or a revision: `history` lists them",
-        ),
-        (
-            "is a standby",
-            "it replicates another cluster, or another cluster has taken over: see `status`; --consistency s reads its local data. If it is following, `standby promote` or `migrate --cutover` promotes it",
-        ),
-        (
-            "corrupt cluster",
-            "the alarm CORRUPT is raised: a member has different data, or `migrate --cutover` has moved this cluster; see `alarm list`",
-        ),
-        (
             "Active Alarm",
             "writes are rejected until the cause is fixed: `status` shows the member and what to do",
         ),
-        (
-            "no space left on the disk",
-            "free space on that node's disk, and try again",
-        ),
-        (
-            "space exceeded",
-            "the disk or the quota of a node is full: `status` shows NOSPACE for that node; free disk space there, or delete keys and compact",
-        ),
     ];
-    if let Some((_, hint)) = HINTS.iter().find(|(words, _)| message.contains(words)) {
-        return hint;
-    }
+    let found = HINTS.iter().find(|(words, _)| message.contains(words));
+    found.map(|(_, hint)| *hint)
+}
+
+fn general_hint(code: Code) -> &'static str {
     match code {
         Code::ResourceExhausted => "nothing was executed; try again later",
         Code::Unimplemented => {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use kv_process::{errln, numbers, output::closed, plain::Plain};
 use kv_proto::etcdserverpb::{LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader};
+use kv_proto::internals::ErrorCode;
 
 use super::commands::{Outcome, Session};
 use super::exit::{Exit, Failure};
@@ -107,7 +108,7 @@ impl Session {
         mut outcome: Result<T, Failure>,
     ) -> Result<T, Failure> {
         if let Err(failure) = &mut outcome
-            && (failure.exit == Exit::NotFound || failure.what.contains("lease not found"))
+            && (failure.exit == Exit::NotFound || failure.error_code() == Some(ErrorCode::LeaseNotFound))
             && let Some(meant) = numbers::id_if_decimal(id.cast_unsigned()).map(u64::cast_signed)
             && let Ok(found) = self.client.lease_time_to_live(meant, false).await
             && found.ttl >= 0

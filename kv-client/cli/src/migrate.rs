@@ -18,13 +18,13 @@ use kv_backup::etcd::{Database, Summary};
 use kv_client::{Client, Code, Config, Error, WatchItem};
 use kv_core::{AuthMetadata, Copied, MetadataEntry, Parts, Record, Revision, StandbyChange};
 use kv_process::{errln, plain::Plain};
-use kv_proto::{cluster::Standby, etcdserverpb::CompactionRequest};
+use kv_proto::{cluster::Standby, etcdserverpb::CompactionRequest, internals::ErrorCode};
 
 use self::source::{Source, record};
 use super::{
     Interrupts,
     commands::Outcome,
-    exit::{Exit, Failure},
+    exit::{Exit, Failure, rejection_code},
     global::Global,
     output::print,
     snapshot,
@@ -485,7 +485,7 @@ impl Migration {
         loop {
             match self.send(&change).await {
                 Ok(()) => return Ok(()),
-                Err(error) if error.to_string().contains("space exceeded") => {
+                Err(error) if rejection_code(&error) == Some(ErrorCode::NoSpace) => {
                     return Err(Failure::new(
                         Exit::Other,
                         "the quota or the disk of the new cluster is full",
@@ -523,7 +523,7 @@ fn can_be_repeated(error: &Error) -> bool {
 }
 
 fn is_compacted(error: &Error) -> bool {
-    matches!(error, Error::Rejected { message, .. } if message.contains("has been compacted"))
+    rejection_code(error) == Some(ErrorCode::Compacted)
 }
 
 fn of_new_cluster(error: Error) -> Failure {

@@ -12,6 +12,7 @@ use kv_client::{Client, Error};
 use kv_process::{errln, plain::plain};
 use kv_proto::cluster::Cluster;
 use kv_proto::etcdserverpb::{AlarmRequest, MemberAddRequest, alarm_request::AlarmAction};
+use kv_proto::internals::ErrorCode;
 use kv_proto::usage::Usage;
 use ratatui::crossterm::event::{self, Event, KeyEvent, KeyEventKind};
 use tokio::sync::mpsc;
@@ -24,7 +25,7 @@ use self::{
 use super::{
     commands::{Outcome, Session},
     endpoints::EndpointArgs,
-    exit::{Exit, Failure},
+    exit::{Exit, Failure, rejection_code},
     members::parse_member,
     output::print,
     snapshot,
@@ -141,7 +142,8 @@ impl Session {
         tokio::spawn(async move {
             loop {
                 let usage = client.usage().await;
-                let is_denied = matches!(&usage, Err(Error::Rejected { message, .. }) if message.contains("permission denied"));
+                let is_denied =
+                    usage.as_ref().err().and_then(rejection_code) == Some(ErrorCode::PermissionDenied);
                 if sender.send(usage).await.is_err() || is_denied {
                     return;
                 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::channel::mpsc;
 use kv_proto::etcdserverpb::lease_client::LeaseClient;
 use kv_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest};
+use kv_proto::internals::ErrorCode;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::Status;
@@ -15,7 +16,7 @@ use super::args::LeaseBenchArgs;
 use super::load::{Latencies, Results, within};
 use super::report::{Sheet, row};
 use super::run::{PROGRESS_INTERVAL, bar, connect, on_interrupt, verdict};
-use crate::{Exit, Failure, Global, WriteOut, print};
+use crate::{Exit, Failure, Global, WriteOut, exit::rejection_code, print};
 use kv_client::Client;
 use kv_client::internals::Auth;
 use kv_client::internals::{Channel, Connection};
@@ -136,7 +137,7 @@ where
 /// Revokes a lease through whichever server works, unless it is gone already.
 pub(super) async fn revoke_anywhere(client: &Client, id: i64, results: &mut Results) {
     if let Err(error) = Box::pin(client.lease_revoke(id)).await
-        && !error.to_string().contains("lease not found")
+        && rejection_code(&error) != Some(ErrorCode::LeaseNotFound)
     {
         results.count_errors("lease not revoked, it stays until it expires", 1);
     }

@@ -4,6 +4,7 @@ use std::io::IsTerminal;
 
 use kv_client::{Error, Rewrite};
 use kv_process::{errln, words::count};
+use kv_proto::internals::{ErrorCode, messages::TOO_MANY_CHANGES};
 use kv_proto::rewrite::Report;
 
 use super::{
@@ -15,7 +16,7 @@ use super::{
 use crate::{
     commands::{Outcome, Session},
     confirm::confirm,
-    exit::{Exit, Failure},
+    exit::{Exit, Failure, rejection_code},
     global::WriteOut,
     output::print,
     pasteable::Pasteable,
@@ -23,9 +24,7 @@ use crate::{
     undo_hint::undo_all_parts,
 };
 
-/// Parts of the messages of nodes.
-const TOO_LARGE: &str = "too much for one revision";
-const CHANGED_SINCE: &str = "since the revision to undo";
+/// How release 0.1.2 rejects an import that restores leases.
 const NO_RESTORE: &str = "unknown query parameter \"restore\"";
 
 /// What a job would change, and the request for it, if one revision is enough.
@@ -46,7 +45,7 @@ impl Session {
                         later: later @ Later::Refuse,
                         ..
                     },
-                ) if may_ask && failure.what.contains(CHANGED_SINCE) => {
+                ) if may_ask && failure.error_code() == Some(ErrorCode::ChangedSinceUndone) => {
                     let why = failure.what.trim_start_matches("rejected: ");
                     errln!(
                         "note: {why}. This preview keeps such changes, like --keep-later; --force would overwrite them"
@@ -113,7 +112,7 @@ impl Session {
         if is_over || consent.dry_run {
             self.show_total(&total, true)?;
             if needs_consent && !is_over {
-                errln!("note: that is {TOO_LARGE}; --in-parts uses several");
+                errln!("note: that is {TOO_MANY_CHANGES}; --in-parts uses several");
             }
             return Ok(total);
         }
@@ -121,7 +120,7 @@ impl Session {
             ask(&total, whole.is_none())?;
         } else if needs_consent {
             let what = format!(
-                "{TOO_LARGE}: {} with {}",
+                "{TOO_MANY_CHANGES}: {} with {}",
                 count(total.report.changed(), "key"),
                 size(total.report.bytes as u64)
             );
@@ -154,7 +153,7 @@ impl Session {
 
 fn unless_too_large(answer: Result<Report, Error>) -> Result<Option<Report>, Error> {
     match answer {
-        Err(Error::Rejected { message, .. }) if message.contains(TOO_LARGE) => Ok(None),
+        Err(error) if rejection_code(&error) == Some(ErrorCode::TooManyChanges) => Ok(None),
         answer => answer.map(Some),
     }
 }

@@ -9,13 +9,14 @@ use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use kv_client::{Client, Code, Error, Rewrite};
 use kv_process::{errln, plain::Plain, words::count};
+use kv_proto::internals::ErrorCode;
 use kv_proto::rewrite::Report;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{job::Job, show::Total};
 use crate::{
     commands::Session,
-    exit::{Exit, Failure},
+    exit::{Exit, Failure, rejection_code},
     interrupts::Interrupts,
     text::size,
     undo_hint::undo_all_parts,
@@ -188,8 +189,8 @@ fn will_pass(error: &Error) -> bool {
         Error::NoQuorum { .. } | Error::Timeout { .. } | Error::OutcomeUnknown { .. } => true,
         Error::Rejected {
             code: Code::ResourceExhausted,
-            message,
-        } => message.contains("too many requests"),
+            ..
+        } => rejection_code(error) == Some(ErrorCode::TooManyRequests),
         Error::Rejected { code, .. } => *code == Code::Unavailable,
         _ => false,
     }

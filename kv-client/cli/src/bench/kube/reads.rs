@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_client::{Client, Error, prefix_end};
 use kv_proto::etcdserverpb::{CompactionRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request};
+use kv_proto::internals::ErrorCode;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::{args::KubeArgs, pods::Pods, writes::Known};
@@ -13,6 +14,7 @@ use crate::Failure;
 use crate::bench::load::{Latencies, Results};
 use crate::bench::run::bar;
 use crate::bench::watch::kind_of;
+use crate::exit::rejection_code;
 
 /// The most operations that etcd accepts in a transaction by default.
 const READS_PER_TXN: u64 = 128;
@@ -151,7 +153,7 @@ impl<'a> Reader<'a> {
             .await
         {
             Ok(_) => latencies.record(started.elapsed()),
-            Err(Error::Rejected { message, .. }) if message.ends_with("has been compacted") => {}
+            Err(error) if rejection_code(&error) == Some(ErrorCode::Compacted) => {}
             Err(error) => return Err(error),
         }
         Ok(())
