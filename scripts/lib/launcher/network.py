@@ -63,7 +63,7 @@ class Link:
 class Network:
     """Only for a process with a network namespace of its own."""
 
-    def __init__(self, processes: Processes) -> None:
+    def __init__(self, processes: Processes, members: int = MEMBERS) -> None:
         _ip("link set lo up", f"address add {ROUTER}/32 dev lo")
         for setting, value in [("ip_forward", "1"), ("conf/all/rp_filter", "0"), ("conf/default/rp_filter", "0")]:
             with open(f"/proc/sys/net/ipv4/{setting}", "w") as file:
@@ -71,7 +71,7 @@ class Network:
         self._wire = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
         fcntl.ioctl(self._wire, TUNSETIFF, struct.pack("16sH22x", WIRE.encode(), IFF_TUN_WITHOUT_HEADER))
         _ip(f"link set {WIRE} up txqueuelen 10000", f"route add default dev {WIRE} table 100")
-        self._namespaces = [self._add_namespace(member, processes) for member in range(MEMBERS)]
+        self._namespaces = [self._add_namespace(member, processes) for member in range(members)]
         # By the addresses of source and destination, as in a packet.
         self._links: dict[bytes, Link] = {}
         self._rules: list[str] = []
@@ -84,6 +84,11 @@ class Network:
     def impair(self, source: int, destination: int, flaw: Flaw) -> None:
         self._links[socket.inet_aton(address(source)) + socket.inet_aton(address(destination))] = Link(flaw)
         self._rules.append(f"iif to{source} to {address(destination)} lookup 100")
+        _ip(f"rule add {self._rules[-1]}")
+
+    def close_client_port(self, member: int) -> None:
+        """Makes connections from the router's namespace to the member's client port fail at once."""
+        self._rules.append(f"iif lo to {address(member)} dport {CLIENT_PORT} unreachable")
         _ip(f"rule add {self._rules[-1]}")
 
     def repair(self) -> None:

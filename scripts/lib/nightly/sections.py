@@ -15,7 +15,7 @@ from failover.main import SOURCES
 from failover.pair import DRILLS
 from launcher.processes import ROOT, Failure
 from outages.faults import FAULTS
-from outages.survival import OUTAGES
+from outages.survival.scenarios import OUTAGES
 from runbooks import book
 from runbooks.catalog import NOT_PROVOKED
 
@@ -128,7 +128,11 @@ def _outages(context: Context) -> list[Step]:
 
 
 def _clients(context: Context) -> list[Step]:
-    return [Step("compare", ["scripts/chaos/outages", "--clients", *_out(context, "compare")], _workers(context, 0), len(OUTAGES) - 1)]
+    """A step runs one outage in all setups."""
+    return [
+        Step(name, ["scripts/chaos/outages", "--clients", name, "--jobs", "4", *_out(context, name)], _workers(context, index))
+        for index, name in enumerate(_shuffled(context, OUTAGES))
+    ]
 
 
 def _failover(context: Context) -> list[Step]:
@@ -254,7 +258,7 @@ SECTIONS = [
     Section("open-plans", "plans of the simulation that have failed, and are not fixed yet", 1, "plans", _open_plans),
     Section("larger", "ordinary tests with more cases, or with a later etcd", 6, "tests", _larger_tests),
     Section("outages", "partial faults of real links and disks, with limits for each pause", 7, "faults", _outages),
-    Section("clients", "uses of five clients that survive an outage on etcd must survive it", 5, "outages", _clients, INSTALL_CLIENTS),
+    Section("clients", "uses of six clients that survive an outage on etcd must survive it, in four setups", 5, "outages", _clients, INSTALL_CLIENTS),
     Section("failover", "drills of a primary, a standby and an archive", 6, "drills", _failover),
     Section("runbooks", "each runbook of the manual", 13, "runbooks", _runbooks),
     Section("arm64", "the demo, formats, log and store under qemu-user", 6, "parts", _arm64, ["scripts/lib/nightly/arm64", "build"]),

@@ -3,7 +3,6 @@
 import argparse
 import os
 import time
-from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -17,16 +16,20 @@ from launcher.processes import (
 )
 from launcher.verdict import Report, Verdict, Violation, conclude, table
 
-from . import survival
 from .faults import FAULTS, Fault
 from .load import Load
 from .result import Result
+from .survival import programs
+from .survival.deployment import SETUPS
+from .survival.matrix import Matrix
+from .survival.scenarios import OUTAGES
 from .trio import Names, Trio
 
 # Has the directory of the installed clients.
 CLIENTS = "QUORATE_OUTAGES_CLIENTS"
 # The load runs for this long before the fault.
 CALM_SECONDS = 2
+JOBS_MAX = 32
 
 
 @dataclass(frozen=True)
@@ -44,37 +47,61 @@ class Bench:
 def main(description: str) -> int:
     parser = arguments.parser(description)
     mode = parser.add_mutually_exclusive_group()
-    outages = [name for name in survival.OUTAGES if name != survival.CONTROL]
-    mode.add_argument("--clients", nargs="*", choices=outages, help="compare which uses of clients survive these outages (default: all)")
+    mode.add_argument("--clients", nargs="*", choices=list(OUTAGES), help="compare which uses of clients survive these outages (default: all)")
     mode.add_argument("--faults", type=arguments.some_of(FAULTS), default=list(FAULTS), metavar="A,B", help=f"some of {', '.join(FAULTS)}")
     parser.add_argument("--etcd", action="store_true", help="run etcd too; its results do not change the verdict")
     parser.add_argument("--seconds", type=int, default=20, metavar="N", help="how long each fault lasts, 10 to 600 (default: 20)")
     parser.add_argument("--untimed", action="store_true", help="for a busy machine: any pause passes that ends before the fault does")
     parser.add_argument("--out", type=Path, metavar="DIR", help="an empty or new directory for logs and histories (default: below ./quorate-chaos)")
+    _add_client_flags(parser)
+
     args = parser.parse_args()
     if not 10 <= args.seconds <= 600:
         parser.error("--seconds must be from 10 to 600")
-    return conclude(partial(_run, args))
+    if not 1 <= args.jobs <= JOBS_MAX:
+        parser.error(f"--jobs must be from 1 to {JOBS_MAX}")
+    return conclude(partial(_replay_faults if args.clients is None else _compare_clients, args))
 
 
-def _find_programs(needs_etcd: bool, needs_clients: bool) -> dict[str, Path]:
-    programs = {"QUORATE_BINARY": binaries.quorate_for_chaos(), **({"ETCD": binaries.etcd()} if needs_etcd else {})}
-    return programs | ({CLIENTS: survival.install()} if needs_clients else {})
+def _add_client_flags(parser: argparse.ArgumentParser) -> None:
+    group = parser.add_argument_group("with --clients")
+    group.add_argument("--setups", type=arguments.some_of(SETUPS), default=list(SETUPS), metavar="A,B", help=f"some of {', '.join(SETUPS)}")
+    group.add_argument("--without-rust", action="store_true", help="leave out the client that has to be compiled")
+    group.add_argument("--jobs", type=int, default=2, metavar="N", help=f"how many clusters run at once, 1 to {JOBS_MAX} (default: 2)")
+    group.add_argument("--reuse-etcd", type=Path, metavar="DIR", help="take etcd's results from the output of an earlier run with the same etcd")
 
 
-def _run(args: argparse.Namespace, report: Report) -> None:
+def _find_programs(needs_etcd: bool, clients: list[str]) -> dict[str, Path]:
+    found = {"QUORATE_BINARY": binaries.quorate_for_chaos(), **({"ETCD": binaries.etcd()} if needs_etcd else {})}
+    return found | ({CLIENTS: programs.install(clients)} if clients else {})
+
+
+def _enter_namespaces(report: Report, needs_etcd: bool, clients: list[str]) -> None:
     report.interruption = "interrupted."
-    has_clients = args.clients is not None
     namespaces.require_root("outages need root, for network namespaces and loop devices")
-    namespaces.enter(namespaces.NETWORK_AND_MOUNTS, partial(_find_programs, args.etcd or has_clients, has_clients))
+    namespaces.enter(namespaces.NETWORK_AND_MOUNTS, partial(_find_programs, needs_etcd, clients))
+
+
+def _compare_clients(args: argparse.Namespace, report: Report) -> None:
+    clients = [client for client in programs.CLIENTS if not (args.without_rust and client == programs.RUST_CLIENT)]
+    _enter_namespaces(report, needs_etcd=True, clients=clients)
+
+    outages = list(dict.fromkeys(args.clients or OUTAGES))
+    matrix = Matrix(args.setups, outages, clients, Path(os.environ[CLIENTS]), report.create_folder(args.out, "outages"))
+    if args.reuse_etcd:
+        matrix.reuse_etcd_results(args.reuse_etcd)
+    with temporary_processes("outages") as processes:
+        matrix.run(processes, args.jobs)
+    matrix.judge()
+
+
+def _replay_faults(args: argparse.Namespace, report: Report) -> None:
+    _enter_namespaces(report, needs_etcd=args.etcd, clients=[])
     out = report.create_folder(args.out, "outages")
     with temporary_processes("outages") as processes:
         network = Network(processes)
         bench = Bench(binaries.quorate_for_chaos(), network, Names(processes.folder), args.seconds, not args.untimed, out)
-        if has_clients:
-            violations = _compare_clients(bench, args.clients or survival.OUTAGES, binaries.etcd())
-        else:
-            violations = _measure_pauses(bench, args.faults, binaries.etcd() if args.etcd else None)
+        violations = _measure_pauses(bench, args.faults, binaries.etcd() if args.etcd else None)
     print(f"\nFiles: {out}")
     if violations:
         raise Violation(f"{'; '.join(violations)}.")
@@ -92,28 +119,6 @@ def _measure_pauses(bench: Bench, names: list[str], etcd: Path | None) -> list[s
             rows[-1].append("" if fault.is_only_for_quorate else _trial(bench, name, etcd)[0])
     _print_table("The longest pause of writes or reads at a member that should serve", rows)
     return violations
-
-
-def _compare_clients(bench: Bench, outages: Iterable[str], etcd: Path) -> list[str]:
-    names = list(dict.fromkeys([survival.CONTROL, *outages]))
-    stores = {"etcd": [str(etcd)], "quorate": [str(bench.quorate), "node"]}
-    rows = {use: [" ".join(use)] for use in survival.USES}
-    violations = []
-    for name in names:
-        on_etcd, on_quorate = (_trial_of_clients(bench, name, store, command, etcd) for store, command in stores.items())
-        violations += survival.violations(name, on_etcd, on_quorate)
-        for use, row in rows.items():
-            row.append(survival.cell(on_etcd[use], on_quorate[use]))
-    _print_table(f"Where each use survives, on Quorate and etcd {binaries.version_of_etcd(etcd)}", [["use", *names], *rows.values()])
-    return violations
-
-
-def _trial_of_clients(bench: Bench, name: str, store: str, command: list[str], etcd: Path) -> survival.Outcomes:
-    with temporary_processes("outage", logs=bench.out / f"{name}-{store}") as processes:
-        outcomes = survival.outcomes_of(name, Trio(processes, command, bench.network, bench.names), Path(os.environ[CLIENTS]), etcd)
-    problems = [f"\n  {' '.join(use)}: {problem}" for use, problem in outcomes.items() if problem]
-    say(f"{name}, {store}: {len(problems)} of {len(outcomes)} uses fail{''.join(problems)}")
-    return outcomes
 
 
 def _print_table(title: str, rows: list[list[str]]) -> None:

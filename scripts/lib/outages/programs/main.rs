@@ -1,75 +1,146 @@
-//! The uses of the crate etcd-client. `uses.py` describes the arguments, the cues and the exit code.
+//! The uses of the crate etcd-client, without TLS. `runner.py` describes the variables, the cues
+//! and the reports.
 
-use std::{env, error::Error, path::Path, time::Duration};
+use std::{env, error::Error, path::Path, thread, time::Duration};
 
-use etcd_client::{Client, LockOptions};
+use etcd_client::{Client, LockOptions, Txn, TxnOp};
 
 type Outcome = Result<(), Box<dyn Error>>;
 
-const TTL_SECONDS: i64 = 120;
-const POLL: Duration = Duration::from_millis(50);
+const USES: &str = "read range-stream write read-txn write-txn lease watch first-event lock election \
+                    auth-read members status";
+const CUES: [&str; 3] = ["before", "during", "after"];
+const EXISTING_KEY: &str = "/existing";
+const LEASE_TTL_SECONDS: i64 = 300;
+const POLL: Duration = Duration::from_millis(100);
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> Outcome {
-    let arguments: Vec<String> = env::args().skip(1).collect();
-    let [usage, endpoint, key, cues] = &arguments[..] else {
-        return Err("usage: outage-client USE ENDPOINT KEY CUES".into());
-    };
-    let mut client = Client::connect([endpoint], None).await?;
-    let key = key.as_str();
-    match usage.as_str() {
-        "watch" => watch(client, key).await,
-        "lock" => lock(client, key).await,
-        "lease" => lease(client, cues).await,
-        "read" => on_cues(cues, async || Ok(client.get(key, None).await?.count() == 1)).await,
-        "write" => {
-            on_cues(cues, async || {
-                Ok(client.put(key, "new", None).await?.header().is_some())
-            })
-            .await
-        }
-        _ => Err(format!("{usage} is not a use").into()),
+fn main() {
+    println!("uses: {USES}");
+    for name in USES.split(' ') {
+        thread::spawn(move || match perform(name) {
+            Ok(()) => println!("@ {name} survived "),
+            Err(error) => println!("@ {name} failed {error}"),
+        });
+    }
+
+    // The drill kills this process.
+    loop {
+        thread::park();
     }
 }
 
-async fn watch(mut client: Client, key: &str) -> Outcome {
+#[tokio::main(flavor = "current_thread")]
+async fn perform(name: &str) -> Outcome {
+    // Only these two begin before the drill's compaction.
+    if !matches!(name, "watch" | "lock") {
+        wait_for("before").await?;
+    }
+
+    let mut client = Client::connect([env::var("ENDPOINT")?], None).await?;
+    let lock_name = format!("/locks/etcd-client-{name}");
+    match name {
+        "watch" | "first-event" => watch(client, format!("{lock_name}/key"), name == "watch").await?,
+        "lock" => {
+            let lease = client.lease_grant(LEASE_TTL_SECONDS, None).await?.id();
+            client
+                .lock(lock_name, Some(LockOptions::new().with_lease(lease)))
+                .await?;
+        }
+        "election" => {
+            let lease = client.lease_grant(LEASE_TTL_SECONDS, None).await?.id();
+            client.campaign(lock_name, "candidate", lease).await?;
+        }
+        "lease" => renew(client, name).await?,
+        _ => {
+            for cue in CUES {
+                on_cue(name, cue, call(&mut client, name, cue)).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn call(client: &mut Client, name: &str, cue: &str) -> Outcome {
+    let key = format!("/writes/etcd-client-{name}/{cue}");
+    let is_right = match name {
+        "range-stream" if !env::var("HAS_RANGE_STREAM")?.is_empty() => {
+            let mut stream = client.kv_client().get_stream(EXISTING_KEY, None).await?;
+            let mut keys = 0;
+            while let Some(response) = stream.message().await? {
+                keys += response.kvs().len();
+            }
+            keys == 1
+        }
+        "read" | "range-stream" => client.get(EXISTING_KEY, None).await?.count() == 1,
+        "write" => client.put(key.as_str(), "new", None).await?.header().is_some(),
+        "read-txn" => {
+            let txn = Txn::new().and_then([TxnOp::get(EXISTING_KEY, None)]);
+            client.txn(txn).await?.succeeded()
+        }
+        "write-txn" => {
+            let txn = Txn::new().and_then([TxnOp::put(key.as_str(), "new", None)]);
+            client.txn(txn).await?.succeeded()
+        }
+        "auth-read" => !client.role_list().await?.roles().is_empty(),
+        "members" => !client.member_list().await?.members().is_empty(),
+        "status" => !client.status().await?.version().is_empty(),
+        _ => return Err(format!("{name} is not a use").into()),
+    };
+    check_response(is_right)?;
+
+    if matches!(name, "write" | "write-txn") {
+        println!("@ {name} wrote {key}");
+    }
+    Ok(())
+}
+
+async fn watch(mut client: Client, key: String, skips_empty_responses: bool) -> Outcome {
     let mut stream = client.watch(key, None).await?;
     while let Some(response) = stream.message().await? {
         if !response.events().is_empty() {
             return Ok(());
         }
+        if !response.created() && !skips_empty_responses {
+            return Err("a response without events".into());
+        }
     }
     Err("the watch has ended".into())
 }
 
-async fn lock(mut client: Client, key: &str) -> Outcome {
-    let (name, _) = key.rsplit_once('/').ok_or("the key has no slash")?;
-    let lease = client.lease_grant(TTL_SECONDS, None).await?.id();
-    client
-        .lock(name, Some(LockOptions::new().with_lease(lease)))
-        .await?;
+async fn renew(mut client: Client, name: &str) -> Outcome {
+    let lease = client.lease_grant(LEASE_TTL_SECONDS, None).await?.id();
+    let (mut keeper, mut stream) = client.lease_keep_alive(lease).await?;
+
+    for cue in CUES {
+        let renewal = async {
+            keeper.keep_alive().await?;
+            check_response(stream.message().await?.is_some_and(|response| response.ttl() > 0))
+        };
+        on_cue(name, cue, renewal).await?;
+    }
     Ok(())
 }
 
-async fn lease(mut client: Client, cues: &str) -> Outcome {
-    let lease = client.lease_grant(TTL_SECONDS, None).await?.id();
-    let (mut keeper, mut stream) = client.lease_keep_alive(lease).await?;
-    let renew = async || {
-        keeper.keep_alive().await?;
-        Ok(stream.message().await?.is_some_and(|response| response.ttl() > 0))
-    };
-    on_cues(cues, renew).await
+fn check_response(is_right: bool) -> Outcome {
+    if is_right {
+        Ok(())
+    } else {
+        Err("wrong response".into())
+    }
 }
 
-async fn on_cues(cues: &str, mut call: impl AsyncFnMut() -> Result<bool, etcd_client::Error>) -> Outcome {
-    for cue in ["before", "during", "after"] {
-        while !Path::new(&format!("{cues}.{cue}")).exists() {
-            tokio::time::sleep(POLL).await;
-        }
-        if !call().await? {
-            return Err(format!("wrong response {cue} the fault").into());
-        }
-        println!("served {cue}");
+async fn on_cue(name: &str, cue: &str, call: impl Future<Output = Outcome>) -> Outcome {
+    wait_for(cue).await?;
+    println!("@ {name} calls {cue}");
+    call.await?;
+    println!("@ {name} served {cue}");
+    Ok(())
+}
+
+async fn wait_for(cue: &str) -> Outcome {
+    let file = format!("{}.{cue}", env::var("CUES")?);
+    while !Path::new(&file).exists() {
+        tokio::time::sleep(POLL).await;
     }
     Ok(())
 }

@@ -1,0 +1,185 @@
+"""Runs the uses of one client, each in a thread and with a connection of its own.
+
+A use stands for a program. It repeats nothing, unless its client does that itself. The drill sets
+the variables below, and gives a cue by creating the file `$CUES.NAME`. Most uses make one call at
+each of the cues `before`, `during` and `after`. Watches, locks and elections instead wait until the
+drill deletes their key.
+
+Uses report in lines of the form `@ USE EVENT [DETAIL]`, which `survival/programs.py` reads.
+"""
+
+import os
+import threading
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import count
+from typing import Any
+
+CLIENT = os.environ["CLIENT"]
+CUES = os.environ["CUES"]
+ENDPOINT = os.environ["ENDPOINT"]
+HOST, PORT = ENDPOINT.split(":")
+# These four are only set for a cluster with TLS and users.
+CA, CERT, KEY, PASSWORD = (os.environ.get(f"CLIENT_{name}", "") for name in ["CACERT", "CERT", "KEY", "PASSWORD"])
+IS_SECURE = bool(CA)
+HAS_RANGE_STREAM = bool(os.environ["HAS_RANGE_STREAM"])
+# Only set if tokens expire within the trial.
+TOKEN_TTL_SECONDS = int(os.environ.get("TOKEN_TTL_SECONDS", "0"))
+
+# The drill writes this key before it starts the programs.
+EXISTING_KEY = "/existing"
+LEASE_TTL_SECONDS = 300
+DEADLINE_SECONDS = 60
+POLL_SECONDS = 0.05
+# Dozens of new connections at once would overload an unoptimized build, which is another fault.
+START_SPREAD_SECONDS = 3
+CALL_SPREAD_SECONDS = 1
+WRITE_PAUSE_SECONDS_MAX = 0.2
+# Without this option, all channels of grpcio in a process share one connection.
+OWN_CONNECTION = [("grpc.use_local_subchannel_pool", 1)]
+ROOT_USES = {"auth-status", "auth-read", "member-update", "status", "alarms", "hash", "snapshot"}
+
+_cues = {name: threading.Event() for name in ["before", "fault", "during", "after"]}
+
+
+class UseFailed(Exception):
+    """A failure for which the client has no exception."""
+
+
+@dataclass(frozen=True)
+class Use:
+    """The methods that take a call return true if the use has survived."""
+
+    name: str
+    # Its place among the client's uses, from 0 to 1.
+    position: float
+
+    @property
+    def user(self) -> str:
+        return "root" if self.name in ROOT_USES else "app"
+
+    @property
+    def lock_name(self) -> str:
+        return f"/locks/{CLIENT}-{self.name}"
+
+    @property
+    def key(self) -> str:
+        """The key that a watch observes, or that holds the lock or leads the election."""
+        return f"{self.lock_name}/key"
+
+    def report(self, event: str, detail: str = "") -> None:
+        # A single write keeps the lines of different threads apart.
+        os.write(1, f"@ {self.name} {event} {' '.join(detail.split())}\n".encode())
+
+    def call_on_cues(self, call: Callable[[], object], cues: Sequence[str] = ("before", "during", "after")) -> bool:
+        for cue in cues:
+            _cues[cue].wait()
+            self.report("calls", cue)
+            time.sleep(self.position * CALL_SPREAD_SECONDS)
+            if not call():
+                return False
+            self.report("served", cue)
+        return True
+
+    def call_around_fault(self, call: Callable[[], object]) -> bool:
+        return self.call_on_cues(call, ["before", "after"])
+
+    def call_within_token_ttl(self, call: Callable[[], object]) -> bool:
+        """Calls so rarely that each of three members would see the token less than once per TTL."""
+        while not has_cue("after"):
+            if not call():
+                return False
+            self.report("served")
+            _cues["after"].wait(0.4 * TOKEN_TTL_SECONDS)
+        return bool(call())
+
+    def write_on_cues(self, put: Callable[[str], object]) -> bool:
+        numbers = count()
+        return self.call_on_cues(lambda: self._write(put, next(numbers)))
+
+    def keep_writing(self, put: Callable[[str], object]) -> bool:
+        """Gives the fault writes to interrupt. Only their effects are checked, so they may fail."""
+        if not self.call_on_cues(lambda: self._write(put, 0), ["before"]):
+            return False
+
+        _cues["fault"].wait()
+        number = 1
+        # The pause grows to save CPU time once the fault has begun.
+        while not _cues["after"].wait(min(number / 1000, WRITE_PAUSE_SECONDS_MAX)):
+            with suppress(Exception):
+                self._write(put, number)
+            number += 1
+        return True
+
+    def _write(self, put: Callable[[str], object], number: int) -> bool:
+        """Each write has a key of its own, whose version tells how often it was executed."""
+        key = f"/writes/{CLIENT}-{self.name}/{number}"
+        if not put(key):
+            return False
+        self.report("wrote", key)
+        return True
+
+
+# By name. Each returns something true if it has survived.
+Uses = dict[str, Callable[[Use], object]]
+# The same for a library, whose uses also get a client.
+LibraryUses = dict[str, Callable[[Use, Any], object]]
+
+
+def has_cue(name: str) -> bool:
+    return _cues[name].is_set()
+
+
+def run_library(uses: LibraryUses, connect: Callable[[Use], object]) -> None:
+    run(dict.fromkeys(uses, lambda use: uses[use.name](use, connect(use))))
+
+
+def run(uses: Uses) -> None:
+    """Runs until the drill kills this process."""
+    # The clients must not starve the servers.
+    os.nice(10)
+
+    names = list(filter(_applies, uses))
+    os.write(1, f"uses: {' '.join(names)}\n".encode())
+    for index, name in enumerate(names):
+        use = Use(name, index / len(names))
+        threading.Thread(target=_perform_and_report, args=(use, uses[name]), daemon=True).start()
+
+    for name, event in _cues.items():
+        while not os.path.exists(f"{CUES}.{name}"):
+            time.sleep(POLL_SECONDS)
+        event.set()
+    threading.Event().wait()
+
+
+def _applies(name: str) -> bool:
+    # With a short TTL, the tokens of the other uses would expire between two cues.
+    if TOKEN_TTL_SECONDS:
+        return name == "token"
+    # A change of roles makes concurrent calls fail at random, with "revision of auth store is old".
+    return name not in ["token", "auth-write" if IS_SECURE else "login"]
+
+
+def _perform_and_report(use: Use, perform: Callable[[Use], object]) -> None:
+    # Only these two begin before the drill's compaction.
+    if use.name not in ["watch", "lock"]:
+        _cues["before"].wait()
+        time.sleep(use.position * START_SPREAD_SECONDS)
+
+    try:
+        if not perform(use):
+            raise UseFailed("wrong response")
+    except Exception as error:  # noqa: BLE001 - Every error ends the use, and must be reported.
+        use.report("failed", _describe(error))
+    else:
+        use.report("survived")
+
+
+def _describe(error: BaseException) -> str:
+    """Prefers gRPC's status, which some clients hide behind an exception of their own."""
+    for cause in [error, error.__context__]:
+        if cause and hasattr(cause, "code") and hasattr(cause, "details"):
+            return f"{cause.code().name}: {cause.details()}"
+    return f"{type(error).__name__}: {getattr(error, 'detail_text', None) or error}"

@@ -1,0 +1,43 @@
+"""The uses of aetcd, which has no TLS."""
+
+import asyncio
+import threading
+from collections.abc import Coroutine
+from importlib import import_module
+from typing import Any
+
+from . import runner
+from .runner import LEASE_TTL_SECONDS, Use
+
+aetcd = import_module("aetcd")
+EXISTING_KEY = runner.EXISTING_KEY.encode()
+# grpcio supports only one event loop in a process.
+LOOP = asyncio.new_event_loop()
+
+
+def wait(call: Coroutine[Any, Any, Any]) -> Any:
+    return asyncio.run_coroutine_threadsafe(call, LOOP).result()
+
+
+def connect(_use: Use) -> Any:
+    return aetcd.Client(runner.HOST, int(runner.PORT), options=dict(runner.OWN_CONNECTION))
+
+
+def renew(use: Use, client: Any) -> bool:
+    lease = wait(client.lease(LEASE_TTL_SECONDS))
+    return use.call_on_cues(lambda: wait(lease.refresh()).TTL > 0)
+
+
+async def next_event(client: Any, key: str) -> Any:
+    return await anext(aiter(await client.watch(key.encode())))
+
+
+USES: runner.LibraryUses = {
+    "read": lambda use, client: use.call_on_cues(lambda: wait(client.get(EXISTING_KEY))),
+    "write": lambda use, client: use.write_on_cues(lambda key: wait(client.put(key.encode(), b"new"))),
+    "lease": renew,
+    "watch": lambda use, client: wait(next_event(client, use.key)),
+    "lock": lambda use, client: wait(client.lock(use.key.encode(), LEASE_TTL_SECONDS).acquire(timeout=None)),
+}
+threading.Thread(target=LOOP.run_forever, daemon=True).start()
+runner.run_library(USES, connect)

@@ -1,0 +1,77 @@
+"""The uses of etcd3gw, which calls the JSON gateway."""
+
+from base64 import b64encode
+from collections.abc import Callable
+from importlib import import_module
+from typing import Any
+
+from . import runner
+from .runner import EXISTING_KEY, LEASE_TTL_SECONDS, Use, UseFailed
+
+etcd3gw = import_module("etcd3gw")
+read_events = etcd3gw.watch._watch
+
+
+def encoded(text: str) -> str:
+    return b64encode(text.encode()).decode()
+
+
+def post(client: Any, method: str, **request: object) -> Any:
+    """For the calls that the library has no function for."""
+    return client.post(client.get_url(method), json=request)
+
+
+def connect(use: Use) -> Any:
+    tls = {"protocol": "https", "ca_cert": runner.CA, "cert_cert": runner.CERT, "cert_key": runner.KEY} if runner.IS_SECURE else {}
+    client = etcd3gw.client(runner.HOST, int(runner.PORT), api_path="/v3/", **tls)
+    if runner.IS_SECURE:
+        client.session.headers["Authorization"] = post(client, "auth/authenticate", name=use.user, password=runner.PASSWORD)["token"]
+    return client
+
+
+def renew(use: Use, client: Any) -> bool:
+    lease = client.lease(LEASE_TTL_SECONDS)
+    return use.call_on_cues(lambda: lease.refresh() > 0)
+
+
+def acquire(use: Use, client: Any, method: str) -> Any:
+    return post(client, method, name=encoded(use.lock_name), lease=client.lease(LEASE_TTL_SECONDS).id)
+
+
+def read_events_and_report_end(response: Any, callback: Callable[[object], None]) -> None:
+    """The library hides the end of a watch, so the drill would wait for it and learn no reason."""
+    try:
+        read_events(response, callback)
+    except Exception as error:  # noqa: BLE001 - `watch` raises it again.
+        callback(error)
+    else:
+        callback(UseFailed("the watch has ended"))
+
+
+def watch(use: Use, client: Any) -> Any:
+    etcd3gw.watch._watch = read_events_and_report_end
+    event = next(client.watch(use.key)[0])
+    if isinstance(event, Exception):
+        raise event
+    return event
+
+
+READ_TXN = {"success": [{"request_range": {"key": encoded(EXISTING_KEY)}}]}
+USES: runner.LibraryUses = {
+    "read": lambda use, client: use.call_on_cues(lambda: client.get(EXISTING_KEY)),
+    "idle": lambda use, client: use.call_around_fault(lambda: client.get(EXISTING_KEY)),
+    "write": lambda use, client: use.write_on_cues(lambda key: client.put(key, "new")),
+    "writer": lambda use, client: use.keep_writing(lambda key: client.put(key, "new")),
+    "read-txn": lambda use, client: use.call_on_cues(lambda: client.transaction(READ_TXN)["succeeded"]),
+    "write-txn": lambda use, client: use.write_on_cues(lambda key: client.create(key, "new")),
+    "lease": renew,
+    "watch": watch,
+    "lock": lambda use, client: acquire(use, client, "lock/lock")["key"],
+    "election": lambda use, client: acquire(use, client, "election/campaign")["leader"],
+    "login": lambda use, _: use.call_on_cues(lambda: connect(use).get(EXISTING_KEY)),
+    "token": lambda use, client: use.call_within_token_ttl(lambda: client.get(EXISTING_KEY)),
+    "auth-read": lambda use, client: use.call_on_cues(lambda: post(client, "auth/role/list")["roles"]),
+    "members": lambda use, client: use.call_on_cues(client.members),
+    "status": lambda use, client: use.call_on_cues(client.status),
+}
+runner.run_library(USES, connect)

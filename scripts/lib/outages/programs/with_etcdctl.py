@@ -1,0 +1,115 @@
+"""The uses of etcdctl, which stands for etcd's Go client. With users, each call logs in first."""
+
+import os
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from itertools import count
+
+from . import runner
+from .runner import EXISTING_KEY, LEASE_TTL_SECONDS, Use, UseFailed
+
+ETCDCTL = os.environ["ETCDCTL"]
+# Uses that run the same command at each cue, and a part of its output.
+COMMANDS = {
+    "read": (f"get {EXISTING_KEY}", EXISTING_KEY),
+    "serializable-read": (f"get {EXISTING_KEY} --consistency=s", EXISTING_KEY),
+    "delete": ("del /missing", "0"),
+    "lease-grant": (f"lease grant {LEASE_TTL_SECONDS}", "granted"),
+    "lease-list": ("lease list", "found"),
+    "auth-status": ("auth status", "Authentication Status"),
+    "auth-read": ("role list", "app"),
+    "members": ("member list", "started"),
+    "status": ("endpoint status", runner.ENDPOINT),
+    "alarms": ("alarm list", ""),
+}
+
+
+def lines(use: Use, command: str, stdin: str = "") -> Iterator[str]:
+    flags = [f"--endpoints={runner.ENDPOINT}", f"--command-timeout={runner.DEADLINE_SECONDS}s", f"--dial-timeout={runner.DEADLINE_SECONDS}s"]
+    if runner.IS_SECURE:
+        flags += [f"--cacert={runner.CA}", f"--cert={runner.CERT}", f"--key={runner.KEY}", f"--user={use.user}:{runner.PASSWORD}"]
+
+    with tempfile.TemporaryFile("w+") as source, open(f"{runner.CUES}-{use.name}.log", "a+") as log:
+        source.write(stdin)
+        source.seek(0)
+        # setpriv ends etcdctl together with this thread.
+        words = ["setpriv", "--pdeathsig=KILL", ETCDCTL, *flags, *command.split()]
+        child = subprocess.Popen(words, stdin=source, stdout=subprocess.PIPE, stderr=log, text=True)
+        yield from child.stdout or []
+
+        if child.wait():
+            log.seek(0)
+            raise UseFailed(log.read().strip().rpartition("\n")[2])
+
+
+def output(use: Use, command: str, stdin: str = "") -> str:
+    return "".join(lines(use, command, stdin))
+
+
+def grant(use: Use, ttl_seconds: int = LEASE_TTL_SECONDS) -> str:
+    return output(use, f"lease grant {ttl_seconds}").split()[1]
+
+
+def run_command(use: Use) -> bool:
+    command, expected = COMMANDS[use.name]
+    return use.call_on_cues(lambda: expected in output(use, command))
+
+
+def keep_alive(use: Use) -> bool:
+    lease = grant(use, int(os.environ["SESSION_TTL_SECONDS"]))
+    for line in lines(use, f"lease keep-alive {lease}"):
+        if "keepalived" not in line:
+            raise UseFailed(line)
+        if runner.has_cue("after"):
+            return True
+        use.report("served")
+    return False
+
+
+def read_lease(use: Use) -> bool:
+    lease = grant(use)
+    return use.call_on_cues(lambda: "remaining" in output(use, f"lease timetolive {lease}"))
+
+
+def revoke_leases(use: Use) -> bool:
+    leases = [grant(use) for _ in range(3)]
+    return use.call_on_cues(lambda: "revoked" in output(use, f"lease revoke {leases.pop()}"))
+
+
+def add_roles(use: Use) -> bool:
+    numbers = count()
+    return use.call_on_cues(lambda: "created" in output(use, f"role add role-{next(numbers)}"))
+
+
+def update_member(use: Use) -> bool:
+    member, _, _, peer_url, *_ = output(use, "member list").split(", ")
+    return use.call_on_cues(lambda: "updated" in output(use, f"member update {member} --peer-urls={peer_url}"))
+
+
+def read_first_event(use: Use) -> bool:
+    line = next(lines(use, f"watch {use.key}"))
+    if line != "DELETE\n":
+        raise UseFailed(line)
+    return True
+
+
+if "--stream" in subprocess.check_output([ETCDCTL, "get", "--help"], text=True):
+    COMMANDS["range-stream"] = (f"get {EXISTING_KEY} --stream", EXISTING_KEY)
+
+USES: runner.Uses = {
+    **dict.fromkeys(COMMANDS, run_command),
+    "write": lambda use: use.write_on_cues(lambda key: "OK" in output(use, f"put {key} new")),
+    "read-txn": lambda use: use.call_on_cues(lambda: EXISTING_KEY in output(use, "txn", f"\nget {EXISTING_KEY}\n\n\n")),
+    "write-txn": lambda use: use.write_on_cues(lambda key: "SUCCESS" in output(use, "txn", f"\nput {key} new\n\n\n")),
+    "lease": keep_alive,
+    "lease-ttl": read_lease,
+    "lease-revoke": revoke_leases,
+    "auth-write": add_roles,
+    "member-update": update_member,
+    "watch": lambda use: "DELETE\n" in lines(use, f"watch {use.key}"),
+    "first-event": read_first_event,
+    "lock": lambda use: next(lines(use, f"lock --ttl={LEASE_TTL_SECONDS} {use.lock_name}")).startswith(use.lock_name),
+    "election": lambda use: next(lines(use, f"elect {use.lock_name} candidate")).startswith(use.lock_name),
+}
+runner.run(USES)

@@ -1,0 +1,59 @@
+"""The results of trials, and what counts as a violation."""
+
+import json
+from collections.abc import Iterable, Mapping
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+
+from launcher.processes import Failure
+
+RESULT_FILE = "result.json"
+
+
+@dataclass(frozen=True)
+class TrialResult:
+    # Why each use has failed, or None if it has survived. A key is like "etcdctl read".
+    problems: dict[str, str | None]
+    failed_without_fault: list[str] = field(default_factory=list)
+    wrong_writes: list[str] = field(default_factory=list)
+
+    @property
+    def survivors(self) -> list[str]:
+        return [use for use, problem in self.problems.items() if problem is None]
+
+    def save(self, folder: Path) -> None:
+        """The file appears at once, because another trial may be waiting for it."""
+        draft = folder / f"{RESULT_FILE}.new"
+        draft.write_text(json.dumps(asdict(self), indent=1))
+        draft.rename(folder / RESULT_FILE)
+
+    @staticmethod
+    def load(folder: Path) -> "TrialResult | None":
+        file = folder / RESULT_FILE
+        return TrialResult(**json.loads(file.read_text())) if file.exists() else None
+
+
+def wrong_writes(versions: Mapping[str, int], acknowledged: Iterable[str]) -> list[str]:
+    """Each key was written by a single call, so its version is the number of executions."""
+    repeated = [f"the write of {key} was executed {version} times" for key, version in versions.items() if version > 1]
+    return repeated + [f"the acknowledged write of {key} is lost" for key in acknowledged if key not in versions]
+
+
+def required_uses(on_etcd: TrialResult, on_quorate: TrialResult) -> list[str]:
+    """A saved result of etcd may have more uses than this run, but not fewer."""
+    if missing := on_quorate.problems.keys() - on_etcd.problems.keys():
+        raise Failure(f"etcd's result lacks {', '.join(sorted(missing))}")
+    return [use for use in on_etcd.survivors if use in on_quorate.problems]
+
+
+def violations(on_etcd: TrialResult, on_quorate: TrialResult) -> list[str]:
+    """A comparison that shows nothing is a violation too."""
+    required = required_uses(on_etcd, on_quorate)
+    lost = [use for use in required if use not in on_quorate.survivors + on_quorate.failed_without_fault]
+    found = [f"{use} survives only on etcd: {on_quorate.problems[use]}" for use in lost]
+
+    for store, result in [("etcd", on_etcd), ("Quorate", on_quorate)]:
+        found += [f"{use} fails on {store} without a fault: {result.problems[use]}" for use in result.failed_without_fault]
+    if not required:
+        found.append("nothing survives on etcd")
+    return on_quorate.wrong_writes + found

@@ -1,0 +1,205 @@
+"""Three members of either store, with the proxy, certificates and users of a setup."""
+
+import json
+import math
+import socket
+import subprocess
+from dataclasses import dataclass
+from typing import Any
+
+from launcher import binaries, membership
+from launcher.client import Client
+from launcher.network import CLIENT_PORT, MEMBERS, ROUTER, Network, address
+from launcher.node import Credentials, Flags, Node, as_words
+from launcher.processes import Failure, Processes, output_of
+from launcher.site import Site
+
+PASSWORD = "secret"
+PROBE_PORT = 2381
+STATS_PORT = 8404
+# One outage adds a member.
+MEMBERS_MAX = MEMBERS + 1
+GATEWAY_RETRY_SECONDS = 0.2
+
+
+@dataclass(frozen=True)
+class Setup:
+    # Whether clients connect to Quorate's balancer or `etcd gateway`, instead of a follower.
+    has_proxy: bool
+    # Whether all connections use TLS with client certificates, and clients log in with passwords.
+    is_secure: bool
+
+
+SETUPS = {
+    "direct": Setup(has_proxy=False, is_secure=False),
+    "direct-tls": Setup(has_proxy=False, is_secure=True),
+    "balancer": Setup(has_proxy=True, is_secure=False),
+    "balancer-tls": Setup(has_proxy=True, is_secure=True),
+}
+
+
+class Deployment(Site):
+    start_seconds_max = 90
+    # Some waits read the metrics of all members, which is expensive.
+    ready_poll_seconds = 0.5
+
+    def __init__(self, processes: Processes, setup: Setup, is_etcd: bool) -> None:
+        self.setup = setup
+        self.is_etcd = is_etcd
+        self.etcd = binaries.etcd()
+        self.network = Network(processes, MEMBERS_MAX)
+        self._quorate = binaries.quorate_for_chaos()
+        self._certs = processes.folder / "certs"
+        self.credentials = self._credentials("client") if setup.is_secure else None
+
+        command = [str(self.etcd)] if is_etcd else [str(self._quorate), "node"]
+        super().__init__(processes, command, [f"n{member}" for member in range(MEMBERS)], self.network)
+
+    def add(self, name: str) -> Node:
+        node = super().add(name)
+        node.credentials = self.credentials
+        node.probe_port = PROBE_PORT
+        return node
+
+    def deploy(self) -> None:
+        if self.setup.is_secure:
+            self._create_certificates()
+        self.start_all()
+
+        self.etcdctl("role add app")
+        if self.setup.is_secure:
+            self._enable_users()
+        if self.setup.has_proxy:
+            self._start_proxy()
+        self.wait_until_serving()
+
+    def steer_gateway(self, target: Node) -> None:
+        """Makes `etcd gateway` connect only to `target`, until the next repair.
+
+        The gateway assigns connections in turn, so a third of the uses would escape a fault by
+        luck. A use only counts as surviving on etcd if it does so at a member that the fault hits.
+        """
+        if self.is_etcd and self.setup.has_proxy:
+            for member, node in enumerate(self.nodes):
+                if node is not target:
+                    self.network.close_client_port(member)
+
+    def add_member(self) -> Node:
+        node = self.add(f"n{len(self.nodes)}")
+        command = f"member add {node.name} --peer-urls={node.peer_url}"
+        # etcd refuses changes in the first seconds after a start.
+        self.processes.poll(
+            f"{node.name} is added",
+            lambda: self._run_etcdctl(command, self.nodes[0]),
+            lambda done: done.returncode == 0,
+            membership.RETRY_SECONDS,
+            self.start_seconds_max,
+            lambda done: f": {done.stderr}",
+        )
+        self.start_node(node, membership.EXISTING)
+        return node
+
+    def etcdctl(self, command: str, stdin: str = "", node: Node | None = None) -> str:
+        """Runs a command that must succeed, as root and without the proxy."""
+        done = self._run_etcdctl(command, node or self.nodes[0], stdin)
+        if done.returncode != 0:
+            raise Failure(f"etcdctl {command} failed: {done.stderr}")
+        return done.stdout
+
+    def etcdctl_json(self, command: str) -> Any:
+        return json.loads(self.etcdctl(f"{command} --write-out=json"))
+
+    def has_range_stream(self) -> bool:
+        return not self.is_etcd or [int(part) for part in binaries.version_of_etcd(self.etcd).split(".")[:2]] >= [3, 7]
+
+    def count_watches(self) -> int:
+        watches = sum(node.metric("etcd_debugging_mvcc_watcher_total") for node in self.nodes)
+        if math.isnan(watches):
+            raise Failure("a member does not count its watches")
+        return int(watches)
+
+    def leads(self, node: Node) -> bool:
+        return node.metric("etcd_server_is_leader") == 1
+
+    def wait_for(self, node: Node) -> None:
+        self._wait_for_health(node.name, node.host, PROBE_PORT, None)
+
+    def wait_until_listening(self, node: Node) -> None:
+        self.wait_until(f"{node.name} listens", lambda: _listens(node))
+
+    def wait_until_serving(self) -> None:
+        self.wait_until_ready()
+        if self.setup.has_proxy:
+            self._wait_for_health("the proxy", ROUTER, CLIENT_PORT, self.credentials)
+
+    def wait_until_balanced(self) -> None:
+        """Waits until the balancer uses all members. `etcd gateway` never learns of new ones."""
+        if self.setup.has_proxy and not self.is_etcd:
+            stats = Client(STATS_PORT, None, self.call_seconds_max, ROUTER)
+            self.wait_until("the balancer uses all members", lambda: stats.metric("quorate_lb_usable_backends") == len(self.nodes))
+
+    def _wait_for_health(self, name: str, host: str, port: int, credentials: Credentials | None) -> None:
+        # etcd 3.5.1 has no /readyz.
+        client = Client(port, credentials.context if credentials else None, self.call_seconds_max, host)
+        self.wait_until(f"{name} is healthy", lambda: client.call_once("GET", "/health").is_ok)
+
+    def _run_etcdctl(self, command: str, node: Node, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        flags: Flags = {"endpoints": node.client_url, "command-timeout": "60s", "dial-timeout": "60s"}
+        if self.setup.is_secure:
+            flags |= self._credentials("user-root").flags
+
+        # Within the member's namespace, `steer_gateway` has no effect.
+        words = [*self.wrappers[node], str(self.etcd.with_name("etcdctl")), *as_words(flags), *command.split()]
+        return subprocess.run(words, input=stdin, capture_output=True, text=True, timeout=self.start_seconds_max, check=False)
+
+    def _credentials(self, name: str) -> Credentials:
+        return Credentials(self._certs / "client-ca.pem", self._certs / f"{name}.pem", self._certs / f"{name}-key.pem")
+
+    def _server_flags(self) -> Flags:
+        server = self._credentials("server")
+        return {"trusted-ca-file": server.ca, "cert-file": server.cert, "key-file": server.key}
+
+    def _create_certificates(self) -> None:
+        hosts = [ROUTER, *map(address, range(MEMBERS_MAX))]
+        output_of([self._quorate, "certs", self._certs, "--host", ",".join(hosts)])
+
+        self.flags |= self._server_flags() | {
+            "client-cert-auth": "true",
+            "peer-client-cert-auth": "true",
+            "peer-trusted-ca-file": self._certs / "peer-ca.pem",
+            "peer-cert-file": self._certs / "peer.pem",
+            "peer-key-file": self._certs / "peer-key.pem",
+            # The cheapest hash, because dozens of clients log in at once.
+            "bcrypt-cost": 4,
+        }
+        if self.is_etcd:
+            # etcd's JSON gateway is a client of its own gRPC server.
+            client = self._credentials("client")
+            self.flags |= {"client-cert-file": client.cert, "client-key-file": client.key}
+
+    def _enable_users(self) -> None:
+        self.etcdctl("role grant-permission app readwrite / --prefix")
+        for user in ["root", "app"]:
+            self.etcdctl(f"user add {user}:{PASSWORD}")
+            self.etcdctl(f"user grant-role {user} {user}")
+        self.etcdctl("auth enable")
+
+    def _start_proxy(self) -> None:
+        listen = f"{ROUTER}:{CLIENT_PORT}"
+        if self.is_etcd:
+            flags: Flags = {"listen-addr": listen, "endpoints": self.endpoints, "retry-delay": f"{GATEWAY_RETRY_SECONDS}s"}
+            self.processes.start("gateway", self.etcd, "gateway", "start", *as_words(flags))
+            return
+
+        flags = {"listen-client": listen, "listen-stats": f"{ROUTER}:{STATS_PORT}", "seed": self.endpoints}
+        if self.credentials:
+            flags |= self._server_flags() | {"user": f"app:{PASSWORD}"}
+            flags |= {f"backend-{name}": file for name, file in self.credentials.flags.items()}
+            # On a busy machine, the TLS handshakes of an unoptimized build exceed the defaults.
+            flags |= {"check-timeout": "5s", "connect-timeout": "5s"}
+        self.processes.start("balancer", self._quorate, "balancer", *as_words(flags))
+
+
+def _listens(node: Node) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex((node.host, node.client_port)) == 0

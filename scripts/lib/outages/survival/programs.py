@@ -1,0 +1,171 @@
+"""Starts the clients, gives their cues, and reads their reports. See ../programs/runner.py."""
+
+from base64 import b64decode
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from launcher.network import CLIENT_PORT, ROUTER
+from launcher.node import Node
+from launcher.processes import ROOT, Process, output_of, say
+
+from . import comparison
+from .deployment import PASSWORD, Deployment
+
+LIBRARY = ROOT / "scripts/lib"
+RUST_CLIENT = "etcd-client"
+CLIENTS = ["etcdctl", "grpcio", "python-etcd3", "aetcd", "etcd3gw", RUST_CLIENT]
+CLIENTS_WITHOUT_TLS = ["aetcd", RUST_CLIENT]
+# These uses wait until their key is deleted. The first ones begin before a compaction, so they
+# cannot resume where they began.
+WAITING_SINCE_COMPACTED = ["watch", "lock"]
+WAITING = [*WAITING_SINCE_COMPACTED, "first-event", "election"]
+
+
+def install(clients: Collection[str]) -> Path:
+    options = [] if RUST_CLIENT in clients else ["--without-rust"]
+    return Path(output_of([LIBRARY / "outages/programs/install", *options]).splitlines()[-1])
+
+
+@dataclass
+class UseState:
+    name: str
+    # The cue of the call that is in progress.
+    calling: str | None = None
+    was_served: bool = False
+    has_ended: bool = False
+    problem: str | None = "is silent"
+    written_keys: list[str] = field(default_factory=list)
+
+    def record(self, event: str, detail: str) -> None:
+        if event == "calls":
+            self.calling = detail
+        elif event == "served":
+            self.calling = None
+            self.was_served = True
+        elif event == "wrote":
+            self.written_keys.append(detail)
+        elif event == "survived":
+            self.end(None)
+        else:
+            self.end(f"{self.calling} the fault: {detail}" if self.calling else detail)
+
+    def end(self, problem: str | None) -> None:
+        self.calling = None
+        self.has_ended = True
+        self.problem = problem
+
+
+class Programs:
+    """All uses of some clients, at `node` or at the proxy."""
+
+    def __init__(self, deployment: Deployment, node: Node, clients: Collection[str]) -> None:
+        self.deployment = deployment
+        self.node = node
+        # By client and name, such as "etcdctl read". They are updated during every wait.
+        self.uses: dict[str, UseState] = {}
+        self._clients = [client for client in clients if not (deployment.setup.is_secure and client in CLIENTS_WITHOUT_TLS)]
+        self._listed_clients: set[str] = set()
+        self._bytes_read: dict[Process, int] = {}
+        deployment.processes.checks.append(self._read_reports)
+
+    def start(self, installed: Path, variables: Mapping[str, str]) -> None:
+        """Returns when each use has been served, waits, or has failed."""
+        # Every client takes such a key for the holder of a lock: python-etcd3 needs the prefix, and
+        # etcd's own locks need a last part.
+        keys = ["/existing", *self._awaited_keys()]
+        self._transact([f"put {key} old" for key in keys])
+        other_watches = self.deployment.count_watches()
+
+        variables = {**variables, **self._variables()}
+        for client in self._clients:
+            self._bytes_read[self._start_client(client, installed, variables)] = 0
+        self.deployment.wait_until("all clients have started", lambda: len(self._listed_clients) == len(self._clients))
+        self._wait_for_watches(WAITING_SINCE_COMPACTED, other_watches)
+        self._compact()
+
+        self.cue("before")
+        calling = [use for use in self.uses.values() if use.name not in WAITING]
+        self.deployment.wait_until("all uses are served", lambda: all(use.was_served or use.has_ended for use in calling))
+        self._wait_for_watches(WAITING, other_watches)
+
+    def cue(self, name: str, clients: Collection[str] = CLIENTS) -> None:
+        say(f"cue {name}: {', '.join(clients)}")
+        for client in clients:
+            (self.deployment.processes.folder / f"{client}.{name}").touch()
+
+    def release(self) -> None:
+        """Gives each use what it waits for."""
+        self._read_reports()
+        for use in self.uses.values():
+            if use.problem is None:
+                use.end("has ended too early")
+
+        self.cue("after")
+        self._transact([f"del {key}" for key in self._awaited_keys()])
+
+    def running_uses(self) -> set[str]:
+        return {title for title, use in self.uses.items() if not use.has_ended}
+
+    def wrong_writes(self) -> list[str]:
+        acknowledged = [key for use in self.uses.values() for key in use.written_keys]
+        stored = self.deployment.etcdctl_json("get /writes/ --prefix").get("kvs", [])
+        say(f"{len(acknowledged)} writes were acknowledged, and {len(stored)} executed")
+        return comparison.wrong_writes({b64decode(entry["key"]).decode(): entry["version"] for entry in stored}, acknowledged)
+
+    def _awaited_keys(self) -> list[str]:
+        return [f"/locks/{client}-{name}/key" for client in self._clients for name in WAITING]
+
+    def _transact(self, operations: list[str]) -> None:
+        self.deployment.etcdctl("txn", "\n" + "\n".join(operations) + "\n\n\n")
+
+    def _compact(self) -> None:
+        revisions = [self.deployment.etcdctl_json("put /other value")["header"]["revision"] for _ in range(3)]
+        self.deployment.etcdctl(f"compaction {revisions[-1]} --physical")
+
+    def _wait_for_watches(self, names: list[str], other_watches: int) -> None:
+        waiting = [use for use in self.uses.values() if use.name in names]
+        self.deployment.wait_until(
+            f"these uses wait: {', '.join(names)}",
+            lambda: self.deployment.count_watches() >= other_watches + sum(not use.has_ended for use in waiting),
+        )
+
+    def _variables(self) -> dict[str, str]:
+        deployment = self.deployment
+        variables = {
+            "ENDPOINT": f"{ROUTER if deployment.setup.has_proxy else self.node.host}:{CLIENT_PORT}",
+            "ETCDCTL": str(deployment.etcd.with_name("etcdctl")),
+            # Before etcd 3.7, an ordinary read is the reference for RangeStream.
+            "HAS_RANGE_STREAM": "1" if deployment.has_range_stream() else "",
+            # One thread and fewer collections make the many starts of etcdctl cheaper.
+            "GOMAXPROCS": "1",
+            "GOGC": "400",
+            "PYTHONPATH": str(LIBRARY),
+        }
+        if deployment.credentials:
+            variables |= {f"CLIENT_{name.upper()}": str(file) for name, file in deployment.credentials.flags.items()}
+            variables["CLIENT_PASSWORD"] = PASSWORD
+        return variables
+
+    def _start_client(self, client: str, installed: Path, variables: Mapping[str, str]) -> Process:
+        processes = self.deployment.processes
+        in_python = [str(installed / "python/bin/python"), "-m", f"outages.programs.with_{client.replace('-', '_')}"]
+        command = [str(installed / "rust/debug/outage-client")] if client == RUST_CLIENT else in_python
+        return processes.start(client, *command, CLIENT=client, CUES=str(processes.folder / client), **variables)
+
+    def _read_reports(self) -> None:
+        for process, offset in self._bytes_read.items():
+            *lines, _incomplete = process.log.read_bytes()[offset:].split(b"\n")
+            for line in lines:
+                self._bytes_read[process] += len(line) + 1
+                self._record(process.name, line.decode(errors="replace"))
+
+    def _record(self, client: str, line: str) -> None:
+        if line.startswith("uses:"):
+            self.uses |= {f"{client} {name}": UseState(name) for name in line.split()[1:]}
+            self._listed_clients.add(client)
+        elif line.startswith("@ "):
+            _, name, event, detail = line.split(" ", 3)
+            self.uses[f"{client} {name}"].record(event, detail)
+            if event == "failed":
+                say(f"{client} {name} failed: {detail}")

@@ -1,0 +1,158 @@
+"""The outages. Each gives the cue `during`, and ends with all members running."""
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+
+from launcher.node import Node
+from launcher.processes import Stuck
+
+from .deployment import SETUPS
+from .programs import Programs
+
+FAULT_SECONDS = 8
+# etcdctl repeats its calls, and makes them as soon as the member has noticed the fault.
+ETCDCTL_CALLS_AT_SECONDS = 3
+# The other clients try once, and etcd holds a request for 7 s. That must include the recovery.
+OTHER_CALLS_AT_SECONDS = 7
+# A member that is starting holds calls for longer than those 7 s.
+HEAD_START_SECONDS = 10
+HEAD_START_CALLS_AT_SECONDS = 2
+CALL_SECONDS_MAX = 10
+SHORT_TOKEN_TTL_SECONDS = 10
+# Leaves time for the Go client's backoff after all members were down.
+LONG_SESSION_TTL_SECONDS = 45
+
+
+@dataclass(frozen=True)
+class Outage:
+    inject: Callable[[Programs], None]
+    # Whether the fault is worse for connections to the other members than to `Programs.node`.
+    spares_node: bool = False
+    # Whether `Programs.node` accepts connections that it cannot serve, while the others could.
+    traps_new_connections: bool = False
+    needs_disks: bool = False
+    # etcdctl renews its lease after a third of this, and so at least once during the fault.
+    session_ttl_seconds: int = 3 * FAULT_SECONDS
+    # If this is set, only the uses that keep a token in use run.
+    token_ttl_seconds: int | None = None
+
+
+def _others(programs: Programs) -> list[Node]:
+    return [node for node in programs.deployment.nodes if node is not programs.node]
+
+
+def _call_during_fault(programs: Programs) -> None:
+    processes = programs.deployment.processes
+    began = time.monotonic()
+
+    processes.sleep(ETCDCTL_CALLS_AT_SECONDS)
+    programs.cue("during", ["etcdctl"])
+    processes.sleep(began + OTHER_CALLS_AT_SECONDS - time.monotonic())
+    programs.cue("during")
+    processes.sleep(began + FAULT_SECONDS - time.monotonic())
+
+
+def _lose_quorum(programs: Programs, *, restarts: bool = False) -> None:
+    deployment = programs.deployment
+    for node in _others(programs):
+        node.process.kill()
+    if restarts:
+        deployment.stop(programs.node)
+        deployment.start_node(programs.node)
+        deployment.wait_until_listening(programs.node)
+
+    _call_during_fault(programs)
+    for node in _others(programs):
+        deployment.start_node(node)
+
+
+def _cut_off(programs: Programs) -> None:
+    programs.deployment.cut_links(programs.node)
+    _call_during_fault(programs)
+    programs.deployment.repair()
+
+
+def _stall_disk(programs: Programs) -> None:
+    deployment = programs.deployment
+    deployment.disks[programs.node].freeze()
+    deployment.etcdctl("put /other value", node=deployment.leader())
+    _call_during_fault(programs)
+    deployment.repair()
+
+
+def _restart_in_turn(programs: Programs) -> None:
+    """The calls are made once the leader has stopped. The programs' member is the last."""
+    deployment = programs.deployment
+    leader = deployment.leader()
+    deployment.stop(leader)
+    programs.cue("during")
+    deployment.start_node(leader)
+    deployment.wait_for(leader)
+
+    # Otherwise, the speed of the machine would decide which calls the next restart interrupts.
+    with suppress(Stuck):
+        uses = programs.uses.values()
+        deployment.processes.wait_until("all calls have ended", lambda: not any(use.calling for use in uses), seconds_max=CALL_SECONDS_MAX)
+
+    for node in [*_others(programs), programs.node]:
+        if node is not leader:
+            deployment.restart(node)
+
+
+def _restart_all(programs: Programs) -> None:
+    programs.deployment.kill()
+    _call_during_fault(programs)
+    programs.deployment.launch()
+
+
+def _start_staggered(programs: Programs) -> None:
+    deployment = programs.deployment
+    deployment.kill()
+    deployment.start_node(programs.node)
+    deployment.wait_until_listening(programs.node)
+
+    deployment.processes.sleep(HEAD_START_CALLS_AT_SECONDS)
+    programs.cue("during")
+    deployment.processes.sleep(HEAD_START_SECONDS - HEAD_START_CALLS_AT_SECONDS)
+    for node in _others(programs):
+        deployment.start_node(node)
+
+
+def _add_node(programs: Programs) -> None:
+    node = programs.deployment.add_member()
+    programs.cue("during")
+    programs.deployment.wait_for(node)
+    programs.deployment.wait_until_balanced()
+
+
+def _outlive_token_ttl(programs: Programs) -> None:
+    """Tokens that are older than their TTL reach a new member and a restarted one."""
+    deployment = programs.deployment
+    deployment.processes.sleep(SHORT_TOKEN_TTL_SECONDS)
+    follower = next(node for node in deployment.followers() if node is not programs.node)
+
+    _add_node(programs)
+    deployment.restart(follower)
+    deployment.wait_until_balanced()
+    deployment.processes.sleep(SHORT_TOKEN_TTL_SECONDS / 2)
+
+
+CONTROL = "none"
+OUTAGES = {
+    CONTROL: Outage(lambda programs: programs.cue("during")),
+    "lost-quorum": Outage(_lose_quorum, spares_node=True),
+    "cut-off": Outage(_cut_off, traps_new_connections=True),
+    "stalled-disk": Outage(_stall_disk, traps_new_connections=True, needs_disks=True),
+    "rolling-restart": Outage(_restart_in_turn),
+    "restart-without-quorum": Outage(lambda programs: _lose_quorum(programs, restarts=True), session_ttl_seconds=LONG_SESSION_TTL_SECONDS),
+    "full-restart": Outage(_restart_all, session_ttl_seconds=LONG_SESSION_TTL_SECONDS),
+    "staggered-start": Outage(_start_staggered, session_ttl_seconds=LONG_SESSION_TTL_SECONDS),
+    "added-node": Outage(_add_node),
+    "old-tokens": Outage(_outlive_token_ttl, token_ttl_seconds=SHORT_TOKEN_TTL_SECONDS),
+}
+
+
+def applies(outage: str, setup: str) -> bool:
+    return SETUPS[setup].is_secure or OUTAGES[outage].token_ttl_seconds is None

@@ -1,0 +1,94 @@
+"""One store in one setup and one outage. `matrix` runs this module in new namespaces."""
+
+import os
+import sys
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from launcher.processes import Stuck, say, temporary_processes
+from launcher.verdict import exit_code
+
+from .comparison import TrialResult
+from .deployment import GATEWAY_RETRY_SECONDS, SETUPS, Deployment
+from .programs import Programs
+from .scenarios import CONTROL, OUTAGES, Outage
+
+STORES = ["etcd", "quorate"]
+# A use that has not ended this long after the recovery is silent. Quorate's limit is only reached
+# in a failing run, so it can allow for a busy machine.
+SILENT_SECONDS = {"etcd": 16, "quorate": 40}
+# Other variables could give the programs a proxy, another CA or flags.
+INHERITED_VARIABLES = ["PATH", "LD_LIBRARY_PATH", "TMPDIR", "TOKIO_WORKER_THREADS", "QUORATE_LOG_LEVEL"]
+
+
+@dataclass(frozen=True)
+class Trial:
+    setup: str
+    outage: str
+    store: str
+
+    @property
+    def name(self) -> str:
+        return f"{self.setup}.{self.outage}.{self.store}"
+
+
+def _run(trial: Trial, out: Path, installed: Path, clients: list[str]) -> None:
+    outage = OUTAGES[trial.outage]
+    env = {name: os.environ[name] for name in INHERITED_VARIABLES if name in os.environ}
+    with temporary_processes("outage", env, logs=out / trial.name) as processes:
+        deployment = Deployment(processes, SETUPS[trial.setup], is_etcd=trial.store == "etcd")
+        programs = _prepare(deployment, outage, installed, clients)
+        failed_early = programs.uses.keys() - programs.running_uses()
+
+        # The pause lets the writers begin, and the gateway find all members again.
+        programs.cue("fault")
+        processes.sleep(GATEWAY_RETRY_SECONDS)
+        outage.inject(programs)
+        say("the fault has ended")
+        deployment.wait_until_serving()
+
+        programs.release()
+        reference = out / Trial(trial.setup, trial.outage, "etcd").name
+        with suppress(Stuck):
+            processes.wait_until("all uses have ended", lambda: _is_decided(programs, reference), seconds_max=SILENT_SECONDS[trial.store])
+
+        problems = {title: use.problem for title, use in sorted(programs.uses.items())}
+        without_fault = [title for title, problem in problems.items() if problem and (title in failed_early or trial.outage == CONTROL)]
+        TrialResult(problems, without_fault, programs.wrong_writes()).save(out / trial.name)
+
+
+def _prepare(deployment: Deployment, outage: Outage, installed: Path, clients: list[str]) -> Programs:
+    variables = {"SESSION_TTL_SECONDS": str(outage.session_ttl_seconds)}
+    if outage.token_ttl_seconds:
+        deployment.flags["auth-token-ttl"] = outage.token_ttl_seconds
+        variables["TOKEN_TTL_SECONDS"] = str(outage.token_ttl_seconds)
+    if outage.needs_disks:
+        deployment.give_disks()
+    deployment.deploy()
+    say("the cluster serves")
+
+    node, other = deployment.followers()
+    deployment.steer_gateway(other if outage.spares_node else node)
+    programs = Programs(deployment, node, clients)
+    programs.start(installed, variables)
+    if not outage.traps_new_connections:
+        deployment.repair()
+    return programs
+
+
+def _is_decided(programs: Programs, reference: Path) -> bool:
+    """Once etcd's result exists, only the uses that have survived there are worth waiting for."""
+    running = programs.running_uses()
+    on_etcd = TrialResult.load(reference)
+    return running.isdisjoint(on_etcd.survivors) if on_etcd else not running
+
+
+def _main() -> int:
+    name, out, installed, *clients = sys.argv[1:]
+    return exit_code(partial(_run, Trial(*name.split(".")), Path(out), Path(installed), clients))
+
+
+if __name__ == "__main__":
+    sys.exit(_main())
