@@ -355,11 +355,14 @@ tests:
       - {series: 'quorate_findings{job="quorate", instance="n2", code="certificate-expires", culprit="n3"}', values: 1x10}
       - {series: 'quorate_findings{job="quorate", instance="n1", code="member-down", culprit="n2"}', values: 1x10}
       - {series: 'quorate_findings{job="quorate", instance="n1", code="link-slow"}', values: 1x2 0x8}
+      - {series: 'quorate_lb_findings{job="quorate-balancer", instance="b1", code="certificate-unusable"}', values: 1x10}
+      - {series: 'quorate_lb_findings{job="quorate-balancer", instance="b1", code="certificate-invalid"}', values: 0x10}
     promql_expr_test:
       - expr: count by (alertname, code, culprit) (ALERTS{alertstate="firing"})
         eval_time: 6m
         exp_samples:
           - {labels: '{alertname="QuorateFinding", code="certificate-expires", culprit="n3"}', value: 1}
+          - {labels: '{alertname="QuorateFinding", code="certificate-unusable"}', value: 1}
 "#;
 
 #[test]

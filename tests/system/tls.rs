@@ -2,7 +2,9 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, SystemTime};
 
+use kv_tls::testing::{Authority, Wanted};
 use quorate_oracle as oracle;
 
 use crate::harness::{Cluster, Execute, Launcher, Process, eventually, free_ports, quorate_dir};
@@ -280,4 +282,122 @@ async fn a_node_says_that_its_peer_port_is_open_to_everybody() {
         port + 1
     );
     assert!(nodes[0].log().contains(&warning), "{}", nodes[0].log_tail());
+}
+
+/// Starts a balancer with the flags in which `DIR` stands for `dir`. Returns it with its ports for
+/// clients and statistics.
+async fn start_balancer(dir: &Path, flags: &str) -> (Process, u16, u16) {
+    let client = free_ports(2);
+    let stats = client + 1;
+    let line =
+        format!("balancer --listen-client 127.0.0.1:{client} --listen-stats 127.0.0.1:{stats} {flags}");
+    let args = line
+        .split(' ')
+        .map(|word| word.replace("DIR", dir.to_str().unwrap()));
+
+    let mut balancer = Process::start("balancer", dir, args);
+    balancer
+        .until_ok(&format!("http://127.0.0.1:{stats}/livez"))
+        .await;
+    (balancer, client, stats)
+}
+
+#[tokio::test]
+async fn the_balancer_checks_names_and_reloads_revocation_lists() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let ca = Authority::new(dir, "ca");
+    let [_, lost] = ["good", "lost"].map(|name| ca.issue(name, Wanted::default()));
+    ca.issue(
+        "stranger",
+        Wanted {
+            host: Some("elsewhere"),
+            ..Wanted::default()
+        },
+    );
+    let list = ca.revoke(&[]);
+
+    let flags = format!(
+        "--seed 127.0.0.1:{} --cert-file DIR/good.pem --key-file DIR/good-key.pem --trusted-ca-file DIR/ca.pem \
+         --client-crl-file DIR/ca.crl --client-cert-allowed-hostname localhost",
+        free_ports(1)
+    );
+    let (balancer, port, stats) = start_balancer(dir, &flags).await;
+    let [as_good, as_lost, as_stranger] = ["good", "lost", "stranger"].map(|name| {
+        format!("curl -sS --cacert ca.pem --cert {name}.pem --key {name}-key.pem https://127.0.0.1:{port}/v1/balancer/health")
+    });
+    sh(dir, &as_lost).unwrap();
+    sh(dir, &as_stranger).unwrap_err();
+    balancer.until_logged("none of the allowed names").await;
+
+    ca.revoke(&[&lost]);
+    succeeds(dir, &format!("! {as_lost}"), &mut []).await;
+    balancer.until_logged("has been revoked").await;
+
+    std::fs::write(list, "damaged").unwrap();
+    let reported = format!(r#"curl -sS 127.0.0.1:{stats}/metrics | grep -F '"certificate-unusable"}} 1'"#);
+    succeeds(dir, &reported, &mut []).await;
+    sh(dir, &as_lost).unwrap_err();
+    sh(dir, &as_good).unwrap();
+}
+
+/// Writes `old.pem` and `old-key.pem`: a self-signed certificate that has 10 of its 365 days left.
+fn write_old_certificate(dir: &Path) {
+    let day = Duration::from_secs(24 * 3600);
+    let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    params.distinguished_name = rcgen::DistinguishedName::new();
+    params
+        .distinguished_name
+        .push(rcgen::DnType::OrganizationName, "shop");
+    params.not_before = (SystemTime::now() - 355 * day).into();
+    params.not_after = (SystemTime::now() + 10 * day).into();
+
+    let key = rcgen::KeyPair::generate().unwrap();
+    std::fs::write(dir.join("old.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
+    std::fs::write(dir.join("old-key.pem"), key.serialize_pem()).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn both_sides_of_a_connection_warn_about_an_expiring_certificate() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    write_old_certificate(dir);
+    let serving = "--cert-file DIR/old.pem --key-file DIR/old-key.pem --trusted-ca-file DIR/old.pem";
+    let (mut cluster, node) = start(
+        dir,
+        Server::Node,
+        1,
+        &(serving.replace("DIR", ".") + " --peer-auto-tls"),
+    );
+    let flags = format!(
+        "--seed https://127.0.0.1:{node} {serving} --backend-cacert DIR/old.pem --backend-cert DIR/old.pem \
+         --backend-key DIR/old-key.pem"
+    );
+    let (balancer, port, stats) = start_balancer(dir, &flags).await;
+
+    let status = format!(
+        "quorate status --endpoints https://127.0.0.1:{port} --cacert old.pem --cert old.pem --key old-key.pem \
+         | grep -F '[client-certificate-expires]'"
+    );
+    succeeds(dir, &status, &mut cluster.nodes).await;
+    cluster.nodes[0].until_logged("O=shop").await;
+    for text in [
+        "O=shop",
+        "a certificate expires on",
+        "--cert-file",
+        "--backend-cacert",
+    ] {
+        balancer.until_logged(text).await;
+    }
+
+    let pages = sh(dir, &format!("curl -sS 127.0.0.1:{stats}/{{stats,metrics}}")).unwrap();
+    for text in [
+        "The certificate in --backend-cert expires in",
+        r#"quorate_lb_certificate_expiry_timestamp_seconds{flag="--backend-cert"}"#,
+        r#"quorate_lb_findings{code="certificate-expires"} 1"#,
+        r#"quorate_lb_findings{code="client-certificate-expires"} 1"#,
+        r#"quorate_lb_findings{code="certificate-invalid"} 0"#,
+    ] {
+        assert!(pages.contains(text), "{text}: {pages}");
+    }
 }
