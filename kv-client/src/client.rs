@@ -22,6 +22,7 @@ use crate::connection::{Channel, Connection, Dialer};
 use crate::endpoint::Endpoint;
 use crate::failover::{self, Limits};
 use crate::options::Options;
+use crate::password_file::PasswordFile;
 use crate::pool::Pool;
 use crate::{Config, Error};
 
@@ -61,6 +62,17 @@ pub fn forward_for(client: &Client, address: &'static str) {
     let header = HeaderValue::from_static(address);
     let set = client.inner.dialer.forwarded_for.set(header);
     assert!(set.is_ok(), "a client has one address");
+}
+
+/// Makes a client and its clones read this file whenever their password is rejected.
+///
+/// # Panics
+/// If a file was set before.
+pub fn set_password_file(client: &Client, file: Option<PasswordFile>) {
+    if let Some(file) = file {
+        let set = client.pool().auth().password_file.set(file);
+        assert!(set.is_ok(), "a client has one password file");
+    }
 }
 
 /// Like [`Client::new`], with further settings.

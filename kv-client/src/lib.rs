@@ -28,6 +28,7 @@ mod lock_queue;
 mod login;
 mod mirror;
 mod options;
+mod password_file;
 mod pool;
 mod range_stream;
 mod rewrite;
@@ -66,17 +67,23 @@ struct ClientsPage;
 /// For the command line, whose load generator sends requests without retries, the balancer and the simulation. Not a stable API.
 #[doc(hidden)]
 pub mod internals {
+    #[cfg(feature = "clap")]
+    pub use crate::login::password_file;
     pub use crate::{
         auth::Auth,
         autopilot::{ClusterReport, cluster_report, document},
         classify::{Failure, Kind},
-        client::{client_of_node, client_with, connect_with, forward_for, has_endpoint, without_login},
+        client::{
+            client_of_node, client_with, connect_with, forward_for, has_endpoint, set_password_file,
+            without_login,
+        },
         connection::{Channel, Connection, DialError, Dialer, SendError},
         downgrade::{Downgrade, status_with_downgrade},
         endpoint::Endpoint,
         history::serializable_history,
         key_range::ZERO,
         options::Options,
+        password_file::{PasswordFile, read_password},
         range_stream::range_streamed,
         rewrite::Pages,
     };

@@ -17,7 +17,7 @@ use kv_proto::etcdserverpb::{
 };
 use kv_proto::mvccpb::event::EventType;
 
-use crate::{Client, Error, Lease, LeaseLoss, WatchItem, prefix_end};
+use crate::{Client, Code, Error, Lease, LeaseLoss, WatchItem, prefix_end};
 
 /// Pause before another attempt to enter the queue.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -45,15 +45,28 @@ pub(crate) async fn reach_the_front(
 ) -> Result<Entry, Error> {
     let wait = async {
         let entry = enter(client, lease.id(), name, value).await?;
-        while let Some((before, revision)) = before(client, name, &entry).await? {
-            until_deleted(client, before, revision).await?;
+        loop {
+            match until_first(client, name, &entry).await {
+                // For example, the password file has not been updated yet. The lease limits this wait.
+                Err(Error::Rejected {
+                    code: Code::Unavailable,
+                    ..
+                }) => tokio::time::sleep(PAUSE).await,
+                waited => return waited.map(|()| entry),
+            }
         }
-        Ok(entry)
     };
     tokio::select! {
         entry = wait => entry,
         loss = lease.lost() => Err(Error::LeaseLost(loss)),
     }
+}
+
+async fn until_first(client: &Client, name: &[u8], entry: &Entry) -> Result<(), Error> {
+    while let Some((before, revision)) = before(client, name, entry).await? {
+        until_deleted(client, before, revision).await?;
+    }
+    Ok(())
 }
 
 /// A compare that is true while the entry exists.

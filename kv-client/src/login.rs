@@ -1,14 +1,11 @@
 //! Flags for the user as which a server connects to the store. Used by the balancer and the web app.
 
-use std::{
-    fmt, io,
-    path::{Path, PathBuf},
+use std::{fmt, io, path::PathBuf};
+
+use crate::{
+    Credentials,
+    password_file::{PasswordFile, read_password},
 };
-
-use crate::Credentials;
-
-/// The largest password file. It is the size of the largest request that etcd takes by default.
-const FILE_BYTES_MAX: usize = 2 << 20;
 
 /// The user as which a server connects to the store.
 #[derive(Clone, Default, clap::Args)]
@@ -72,17 +69,11 @@ impl LoginArgs {
         let Some(user) = self.user.as_deref().filter(|user| !user.is_empty()) else {
             return Ok(None);
         };
-        let file = self
-            .password_file
-            .as_deref()
-            .filter(|file| !file.as_os_str().is_empty());
-        let password = match (&self.password, file) {
-            (Some(password), _) if !password.is_empty() => Some(password.clone()),
-            (_, Some(file)) => Some(read(file).map_err(|source| LoginError::Unreadable {
-                path: file.to_owned(),
-                source,
-            })?),
-            (_, None) => None,
+        let password = match password_file(self) {
+            Some(PasswordFile { path, .. }) => {
+                Some(read_password(&path).map_err(|source| LoginError::Unreadable { path, source })?)
+            }
+            None => self.password.clone().filter(|password| !password.is_empty()),
         };
         let credentials = Credentials::new(user, password.as_deref());
         if credentials.password.is_empty() {
@@ -98,11 +89,11 @@ fn name(user: &str) -> &str {
     user.split_once(':').map_or(user, |(name, _)| name)
 }
 
-/// Reads a password file. A byte order mark of UTF-8 stays, because it is part of the password if the user was created from this file.
-fn read(file: &Path) -> io::Result<String> {
-    let text = String::from_utf8(kv_input::read(file, FILE_BYTES_MAX)?);
-    let text = text.or_else(|other| kv_input::decode(other.as_bytes()))?;
-    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
+/// The file from which these flags take the password, if any.
+pub fn password_file(login: &LoginArgs) -> Option<PasswordFile> {
+    let path = login.password_file.as_deref()?;
+    let is_used = !path.as_os_str().is_empty() && login.password.as_deref().is_none_or(str::is_empty);
+    is_used.then(|| PasswordFile::new(path))
 }
 
 #[cfg(test)]

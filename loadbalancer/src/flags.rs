@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use kv_client::internals::{password_file, set_password_file};
 use kv_client::{Client, Credentials};
 
 use crate::access_log::AccessLog;
@@ -151,7 +152,10 @@ fn store(args: &Args, credentials: Option<Credentials>) -> Result<Client, kv_cli
         key: args.tls.backend_key.clone(),
         insecure_skip_verify: false,
     };
-    Client::new(config)
+
+    let client = Client::new(config)?;
+    set_password_file(&client, password_file(&args.login));
+    Ok(client)
 }
 
 #[cfg(test)]

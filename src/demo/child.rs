@@ -118,6 +118,8 @@ pub(crate) struct Supervisor {
     pub(crate) tls: Option<ClientTls>,
     /// The user as which it connects to the store.
     pub(crate) login: Option<Credentials>,
+    /// The file with that password, which the child reads itself so that it notices a change.
+    pub(crate) password_file: Option<String>,
     /// The directory of its log.
     pub(crate) data: Arc<DataDir>,
     /// The channel for its events. It is bounded: a supervisor waits until the demo has printed earlier ones.
@@ -172,7 +174,11 @@ impl Supervisor {
         let log = self.data.open_log(&self.spec.name)?;
         let log_from = log.metadata()?.len();
         let environment = self.login.iter().flat_map(|Credentials { name, password }| {
-            let variables = [("QUORATE_USER", name), ("QUORATE_PASSWORD", password)];
+            let secret = match &self.password_file {
+                Some(file) => ("QUORATE_PASSWORD_FILE", file),
+                None => ("QUORATE_PASSWORD", password),
+            };
+            let variables = [("QUORATE_USER", name), secret];
             variables.map(|(variable, value)| (variable.to_owned(), value.clone()))
         });
         let program = Program {

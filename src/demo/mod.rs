@@ -236,11 +236,23 @@ struct Additions {
     awaited: Vec<String>,
 }
 
+/// The password file, unless only this process can read it, such as a pipe or standard input.
+fn shared_password_file(login: &LoginArgs) -> Option<String> {
+    let path = kv_client::internals::password_file(login)?.path;
+    let is_descriptor = ["/dev/stdin", "/dev/fd", "/proc/self"]
+        .iter()
+        .any(|prefix| path.starts_with(prefix));
+    path.to_str()
+        .filter(|_| path.is_file() && !is_descriptor)
+        .map(str::to_owned)
+}
+
 /// What every child needs.
 struct Starter {
     binary: PathBuf,
     tls: Option<ClientTls>,
     login: Option<Credentials>,
+    password_file: Option<String>,
     data: Arc<DataDir>,
     events: mpsc::Sender<Event>,
 }
@@ -259,6 +271,7 @@ impl Starter {
                 .login
                 .clone()
                 .filter(|_| matches!(spec.role, Role::Balancer | Role::Web)),
+            password_file: self.password_file.clone(),
             data: Arc::clone(&self.data),
             events: self.events.clone(),
             orders: ordered,
@@ -331,6 +344,7 @@ impl Demo {
             binary,
             tls,
             login,
+            password_file: shared_password_file(login_args),
             data: Arc::clone(&data),
             events: sender,
         };

@@ -6,6 +6,7 @@ use crate::live::Names;
 use crate::registry::{CALL_TIMEOUT, Registry};
 use crate::server::{BindError, DRAIN_TIMEOUT, Server};
 use futures::future::BoxFuture;
+use kv_client::internals::{password_file, set_password_file};
 use kv_client::{Client, Config, Instance, LoginArgs, LoginError, Tls};
 use kv_serve::internals::shutdown_deadline;
 use kv_tls::address::{Address, AddressError};
@@ -131,6 +132,7 @@ async fn serve(args: Args, shutdown: BoxFuture<'_, ()>) -> Result<(), RunError> 
         ..Config::new(endpoints.iter())
     };
     let client = Client::new(config)?;
+    set_password_file(&client, password_file(&login));
     let server = Server::bind(&listen).await?;
     let address = server.local_addr()?;
     tracing::info!(%address, host, endpoints = endpoints.join(","), "serving");

@@ -10,6 +10,7 @@ use axum::extract::{DefaultBodyLimit, State};
 use axum::response::IntoResponse;
 use axum::{Router, middleware, routing::get};
 use http::StatusCode;
+use kv_client::internals::{PasswordFile, set_password_file};
 use kv_client::{Announcement, Client, Config, Credentials, Documents, Instance, Mirror};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::net::TcpListener;
@@ -113,10 +114,17 @@ impl Service {
             credentials: credentials.transpose()?,
             ..Config::new(&args.store)
         };
+        let store = Client::new(config).context("--store")?;
+        let password_file = args.secrets.as_ref().map(|secrets| PasswordFile {
+            path: secrets.join(name),
+            read: crate::read_password,
+        });
+        set_password_file(&store, password_file);
+
         let service = Service {
             name,
             host: args.host.clone(),
-            store: Client::new(config).context("--store")?,
+            store,
             stop: CancellationToken::new(),
             response_timeout: RESPONSE_TIMEOUT,
             listen: args.listen,

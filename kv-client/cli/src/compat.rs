@@ -89,6 +89,7 @@ fn global_of(released: GlobalArgs) -> Global {
         hex: false,
         debug: false,
         transport: TransportArgs::default(),
+        is_password_from_file: false,
     }
 }
 
@@ -99,6 +100,7 @@ fn with_public_fields(cli: Cli) -> Option<CommandLine> {
         hex,
         debug,
         transport,
+        is_password_from_file: _,
     } = cli.global;
     if hex || debug || transport != TransportArgs::default() {
         return None;

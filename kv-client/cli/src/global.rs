@@ -13,7 +13,8 @@ use super::text::Notation;
 use super::tls::TlsArgs;
 use super::transport::TransportArgs;
 use super::values::parse_duration;
-use kv_client::{Client, Config, Credentials, Error, internals::client_with};
+use kv_client::internals::{Options, PasswordFile, client_with, set_password_file};
+use kv_client::{Client, Config, Credentials, Error};
 
 /// All global flags. A new one is a field here, because [`GlobalArgs`] is released and cannot grow.
 #[derive(Clone, Debug, clap::Args)]
@@ -33,6 +34,9 @@ pub struct Global {
     pub(crate) debug: bool,
     #[command(flatten)]
     pub(crate) transport: TransportArgs,
+    /// Whether the password was read from `--password-file`, which any other password overrides.
+    #[arg(skip)]
+    pub(crate) is_password_from_file: bool,
 }
 
 /// Commands need not know in which of the two structs a flag is.
@@ -54,14 +58,28 @@ impl Global {
 
     /// A client with this configuration, and with the flags that a configuration lacks.
     pub(crate) fn connect(&self, config: Config) -> Result<Client, Error> {
-        client_with(config, self.transport.options())
+        self.connect_with(config, self.transport.options())
     }
 
     /// Like [`Global::connect`], for a client that only reads the state of the cluster. It can log in without a leader.
     pub(crate) fn connect_for_diagnosis(&self, config: Config) -> Result<Client, Error> {
         let mut options = self.transport.options();
         options.is_for_diagnosis = true;
-        client_with(config, options)
+        self.connect_with(config, options)
+    }
+
+    fn connect_with(&self, config: Config, options: Options) -> Result<Client, Error> {
+        // A migration also connects as another user, to whom the file does not belong.
+        let is_own_user = config.credentials == self.credentials();
+        let file = self
+            .transport
+            .password_file
+            .as_deref()
+            .filter(|_| is_own_user && self.is_password_from_file);
+
+        let client = client_with(config, options)?;
+        set_password_file(&client, file.map(PasswordFile::new));
+        Ok(client)
     }
 
     pub(crate) fn notation(&self) -> Notation {
@@ -74,11 +92,15 @@ impl Global {
         self.ask_password()
     }
 
-    /// Prompts for the password if there is a user without one.
+    /// Reads the password file or prompts for the password, if there is a user without one.
     pub(crate) fn ask_password(&mut self) -> Result<(), Failure> {
         match &self.user {
             Some(user) if self.password.is_none() && !user.contains(':') && !self.transport.has_token() => {
-                self.released.password = Some(password::ask(&format!("Password of {user}: "))?);
+                self.released.password = Some(match &self.transport.password_file {
+                    Some(file) => password::read_file(file)?,
+                    None => password::ask(&format!("Password of {user}: "))?,
+                });
+                self.is_password_from_file = self.transport.password_file.is_some();
             }
             _ => {}
         }

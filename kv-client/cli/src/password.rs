@@ -1,6 +1,9 @@
-//! Reads passwords, from a terminal without showing them or from a line of standard input.
+//! Reads passwords, from a terminal without showing them, from a file, or from a line of standard input.
 
 use std::io::{self, BufRead, IsTerminal};
+use std::path::Path;
+
+use kv_client::internals::read_password;
 
 use super::exit::Failure;
 use super::lines::{Lines, SharedStdin};
@@ -45,6 +48,19 @@ pub(super) fn ask_new(user: &str) -> Result<String, Failure> {
     } else {
         Err(Failure::usage("the passwords do not match", "try again"))
     }
+}
+
+/// Reads `--password-file`.
+pub(super) fn read_file(file: &Path) -> Result<String, Failure> {
+    let problem = match read_password(file) {
+        Ok(password) if password.is_empty() => "is empty".to_owned(),
+        Ok(password) => return Ok(password),
+        Err(error) => format!("cannot be read: {error}"),
+    };
+    Err(Failure::usage(
+        format!("--password-file {} {problem}", file.display()),
+        "nothing was sent; name a text file that contains the password",
+    ))
 }
 
 /// Reads a line of standard input.

@@ -30,7 +30,10 @@ impl Pasteable {
         let flags = endpoints_flag(global).into_iter().chain(tls_flags(global));
         Pasteable {
             program: (caller != Caller::Prompt).then(|| shell::word(program)),
-            flags: flags.chain(login_flag(global)).collect(),
+            flags: flags
+                .chain(login_flag(global))
+                .chain(password_file_flag(global))
+                .collect(),
         }
     }
 
@@ -93,6 +96,13 @@ fn login_flag(global: &Global) -> Option<String> {
         None => user,
     };
     Some(format!("--user={}", shell::word(name)))
+}
+
+fn password_file_flag(global: &Global) -> Option<String> {
+    let file = global.transport.password_file.as_ref()?;
+    global
+        .is_password_from_file
+        .then(|| format!("--password-file={}", path_word(file)))
 }
 
 /// A path as a shell word that is valid in any directory.

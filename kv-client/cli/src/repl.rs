@@ -215,6 +215,7 @@ async fn one(mut line: Cli, global: &Global, execute: Execute) -> Exit {
     let own = &mut line.global.released;
     if own.password.is_none() && own.user == global.user {
         own.password.clone_from(&global.password);
+        line.global.is_password_from_file = global.is_password_from_file;
     }
     // Clients of etcd could not write until the next attempt if a move ended halfway.
     // During an edit, Ctrl-C is meant for the editor.

@@ -1,6 +1,6 @@
-//! etcdctl's less common flags for connections.
+//! Less common flags for connections, most of them etcdctl's.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use clap::ArgAction;
 use kv_client::internals::Options;
@@ -48,6 +48,11 @@ pub(crate) struct TransportArgs {
     #[arg(long, global = true, hide_short_help = true, value_name = "BYTES")]
     #[arg(env = "ETCDCTL_MAX_RECV_BYTES")]
     max_recv_bytes: Option<usize>,
+    /// File with the password of --user
+    #[arg(long_help = "File with the password of --user; read again if the password is rejected")]
+    #[arg(long, global = true, hide_short_help = true, value_name = "FILE")]
+    #[arg(env = "ETCDCTL_PASSWORD_FILE")]
+    pub(crate) password_file: Option<PathBuf>,
     /// Token to send instead of logging in
     #[arg(long_help = "Token to send instead of logging in with --user")]
     #[arg(long, global = true, hide_short_help = true, value_name = "TOKEN")]

@@ -3,7 +3,10 @@
 use std::{path::PathBuf, time::Duration};
 
 use kv_archive::{Archive, ArchiveError, Identities, Recipients};
-use kv_client::{Client, Credentials};
+use kv_client::{
+    Client, Credentials,
+    internals::{PasswordFile, read_password, set_password_file},
+};
 use kv_process::duration::with_days;
 
 use super::ConfigError;
@@ -42,6 +45,9 @@ pub(crate) struct CopyFlags {
         value_name = "NAME:PASSWORD"
     )]
     standby_user: Option<String>,
+    /// File with the password of --standby-user, which is then only a name
+    #[arg(long, env = "QUORATE_STANDBY_PASSWORD_FILE", value_name = "FILE")]
+    standby_password_file: Option<PathBuf>,
     /// CA certificates of the cluster that is followed [default: the system's]
     #[arg(long, env = "QUORATE_STANDBY_CACERT", value_name = "FILE")]
     standby_cacert: Option<PathBuf>,
@@ -119,6 +125,23 @@ impl CopyFlags {
         })
     }
 
+    fn standby_credentials(&self) -> Result<Option<Credentials>, ConfigError> {
+        let user = self.standby_user.as_deref().filter(|user| !user.is_empty());
+        let Some(file) = &self.standby_password_file else {
+            return Ok(user.map(|user| Credentials::new(user, None)));
+        };
+
+        let why = match (user, read_password(file)) {
+            (_, Err(error)) => format!("{} cannot be read: {error}", file.display()),
+            (_, Ok(password)) if password.is_empty() => format!("{} is empty", file.display()),
+            (Some(user), Ok(password)) if !user.contains(':') => {
+                return Ok(Some(Credentials::new(user, Some(&password))));
+            }
+            _ => "it needs --standby-user with only a name".to_owned(),
+        };
+        Err(ConfigError::Invalid("--standby-password-file", why))
+    }
+
     fn upstream(&self) -> Result<Option<Upstream>, ConfigError> {
         let urls: Vec<&str> = self
             .standby_of
@@ -140,14 +163,17 @@ impl CopyFlags {
             }
             _ => {
                 let mut config = kv_client::Config::new(urls);
-                let user = self.standby_user.as_deref().filter(|user| !user.is_empty());
-                config.credentials = user.map(|user| Credentials::new(user, None));
+                config.credentials = self.standby_credentials()?;
                 config.tls.ca.clone_from(&self.standby_cacert);
                 config.tls.cert = self.standby_cert.clone();
                 config.tls.key = self.standby_key.clone();
                 config.request_timeout = Upstream::REQUEST_TIMEOUT;
                 let endpoints = config.endpoints.clone();
                 let client = Client::new(config).map_err(|error| invalid(error.to_string()))?;
+                set_password_file(
+                    &client,
+                    self.standby_password_file.as_deref().map(PasswordFile::new),
+                );
                 Ok(Some(Upstream::Cluster(client, endpoints)))
             }
         }

@@ -41,6 +41,7 @@ const OWN: &[&str] = &[
     "standby-identity",
     "standby-key",
     "standby-of",
+    "standby-password-file",
     "standby-user",
     "zone",
     "help",

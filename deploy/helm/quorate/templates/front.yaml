@@ -57,7 +57,11 @@ spec:
         - name: quorate
           {{- include "quorate.container" (list $ $part) | nindent 10 }}
           {{- include (printf "quorate.%sContainer" $component) $ | nindent 10 }}
-            {{- include "quorate.login" (list $ $component "QUORATE_") | nindent 12 }}
+            {{- if $.Values.auth.rbac.create }}
+            - {name: QUORATE_USER, value: {{ $component }}}
+            {{- /* Unlike a variable, a file follows changes of the secret. */}}
+            - {name: QUORATE_PASSWORD_FILE, value: /passwords/{{ $component }}}
+            {{- end }}
             {{- with $part.extraEnvVars }}
             {{- include "quorate.render" (list $ .) | nindent 12 }}
             {{- end }}
@@ -67,7 +71,16 @@ spec:
           volumeMounts:
             {{- include "quorate.tmpMount" list | nindent 12 }}
             {{- include "quorate.clientTlsMount" $ | nindent 12 }}
+            {{- if $.Values.auth.rbac.create }}
+            - {name: passwords, mountPath: /passwords, readOnly: true}
+            {{- end }}
       volumes:
+        {{- if $.Values.auth.rbac.create }}
+        - name: passwords
+          secret:
+            secretName: {{ include "quorate.passwordSecret" $ | quote }}
+            items: [{key: {{ include "quorate.passwordKey" (list $ $component) | quote }}, path: {{ $component }}}]
+        {{- end }}
         {{- include "quorate.tmpVolume" $ | nindent 8 }}
         {{- include "quorate.clientTlsVolume" (list $ $isBalancer) | nindent 8 }}
 {{- if $.Values.pdb.create }}

@@ -21,7 +21,12 @@ use tokio::signal::unix::{self, SignalKind};
 const LAUNCH: &str = "__launch";
 const GUARD: &str = "__guard";
 /// Variables that are not for the command. That of the user can include the password.
-const WITHHELD: [&str; 3] = ["ETCDCTL_USER", "ETCDCTL_PASSWORD", EXIT_WITH_PARENT];
+const WITHHELD: [&str; 4] = [
+    "ETCDCTL_USER",
+    "ETCDCTL_PASSWORD",
+    "ETCDCTL_PASSWORD_FILE",
+    EXIT_WITH_PARENT,
+];
 /// How long the processes that are left over have between SIGTERM and SIGKILL.
 const KILL_AFTER: Duration = Duration::from_secs(10);
 /// Interval between checks of whether the remaining processes have exited.
