@@ -177,7 +177,7 @@ Turn off {{ $key }} once the cluster runs. Otherwise it returns to that state if
 {{- end }}
 {{- end }}
 {{- if or $values.extraEnvVarsCM $values.extraEnvVarsSecret }}
-Variables in extraEnvVarsCM and extraEnvVarsSecret cannot replace those of the chart, and ETCD_ROOT_PASSWORD has no effect.
+Variables in extraEnvVarsCM and extraEnvVarsSecret cannot replace those of the chart, and ETCD_ROOT_PASSWORD sets no password.
 {{- end }}
 {{- if and $values.resourcesPreset (ne $values.resourcesPreset "none") (not $values.resources) }}
 resourcesPreset has no effect: set resources.

@@ -34,6 +34,11 @@
 {{- $unit := regexFind "[smh]" $auth.token.ttl }}
 - {name: QUORATE_AUTH_TOKEN_TTL, value: {{ trimSuffix $unit $auth.token.ttl | atoi | mul (get (dict "s" 1 "m" 60 "h" 3600) $unit) | quote }}}
 {{- end }}
+{{- if and $auth.rbac.create (or .Values.extraEnvVarsCM .Values.extraEnvVarsSecret) }}
+{{- /* The chart sets root's password itself. With these, a node with a new volume would refuse to start. */}}
+- {name: ETCD_ROOT_PASSWORD, value: ""}
+- {name: ETCD_ROOT_PASSWORD_FILE, value: ""}
+{{- end }}
 {{ include "quorate.serverTls" . }}
 {{- if include "quorate.verifiesClients" . }}
 - {name: QUORATE_CLIENT_CERT_AUTH, value: {{ quote $auth.client.enableAuthentication }}}

@@ -43,6 +43,7 @@ mod metrics_lag_tests;
 mod opening;
 mod restart;
 mod rolled_back;
+mod root_password;
 mod service_manager;
 mod serving;
 mod stopping;
@@ -220,6 +221,9 @@ impl Running {
         settings.tls.load_own(&mut tls, &settings.data_dir)?;
         let mut backup = Backup::find(&settings.data_dir)?;
         let hash = backup.as_mut().map(Backup::check).transpose()?;
+        if !has_log && backup.is_none() {
+            root_password::check(&settings.bootstrap)?;
+        }
         let mut peer_ports = listen_all(&settings.listen_peer, &tls.peer, "--listen-peer-urls").await?;
         let mut client_ports =
             listen_all(&settings.listen_client, &tls.client, "--listen-client-urls").await?;

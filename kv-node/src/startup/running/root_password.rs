@@ -1,0 +1,29 @@
+//! Refuses to create an open cluster for an operator who expects it to have a root password.
+
+use std::env;
+
+use crate::{cli::ConfigError, cluster::bootstrap::Bootstrap};
+
+/// With these, Bitnami's image of etcd enables authentication in a new cluster.
+const VARIABLES: [&str; 2] = ["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE"];
+
+/// Checks the variables of a node without data. One that can only join gets its cluster's users.
+pub(super) fn check(bootstrap: &Bootstrap) -> Result<(), ConfigError> {
+    let may_create_cluster = match bootstrap {
+        Bootstrap::Static { existing, .. } | Bootstrap::Srv { existing, .. } => !existing,
+        Bootstrap::Dynamic { expect, .. } => expect.is_some(),
+    };
+    let variable = VARIABLES
+        .into_iter()
+        .find(|name| env::var_os(name).is_some_and(|value| !value.is_empty()));
+
+    match variable {
+        Some(name) if may_create_cluster => Err(ConfigError::Invalid(
+            name,
+            "this variable is not supported, so a new cluster would be open to all clients. Start without it, then run \
+             `quorate user add root`, `quorate user grant-role root root` and `quorate auth enable`"
+                .to_owned(),
+        )),
+        _ => Ok(()),
+    }
+}
