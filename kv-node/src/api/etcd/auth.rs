@@ -9,6 +9,7 @@ use kv_core::{
 use kv_proto::{
     Method, authpb,
     etcdserverpb::{self as pb, auth_server::Auth},
+    internals::hold::Client,
 };
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
@@ -226,6 +227,15 @@ impl AuthService {
         request: pb::AuthUserChangePasswordRequest,
     ) -> Result<pb::AuthUserChangePasswordResponse, ApiError> {
         self.authorize(session, Asked::Admin).await?;
+
+        // etcd reports a success and sets no password. Programs written for it may rely on that.
+        let store = self.0.node().store();
+        if session.client() == Client::Quorate
+            && store.auth(|auth| auth.user(&request.name).is_some_and(|user| user.no_password))
+        {
+            return Err(ApiError::NoPasswordUser);
+        }
+
         let password = if request.password.is_empty() && !request.hashed_password.is_empty() {
             Some(given_hash(&request.hashed_password).ok_or(AuthError::InvalidManagement)?)
         } else {

@@ -2,11 +2,12 @@
 
 use std::path::Path;
 
+use kv_client::internals::{PasswordFile, set_password_file};
 use kv_client::{Client, Config, Credentials, LoginArgs};
 use kv_proto::etcdserverpb::RangeRequest;
 
-use super::{Shell, utf16};
-use crate::harness::{Process, eventually};
+use super::{Shell, member_flags, utf16};
+use crate::harness::{DEADLINE, Process, eventually, free_ports};
 
 /// A node with authentication.
 struct Store {
@@ -136,4 +137,117 @@ async fn a_long_password_is_never_cut() {
         from_file("a", &store.shell.dir().join("file")).password.len(),
         4097
     );
+}
+
+#[tokio::test]
+async fn a_client_follows_its_password_file_whichever_changes_first() {
+    let store = Store::start().await;
+    let file = store.shell.dir().join("file");
+    store.shell.write("file", "first\n");
+    store.add("app", "--interactive=false < file");
+    let config = Config {
+        credentials: Some(from_file("app", &file)),
+        request_timeout: DEADLINE,
+        ..Config::new([&store.endpoint])
+    };
+    let client = Client::new(config).unwrap();
+    set_password_file(&client, Some(PasswordFile::new(&file)));
+
+    store.shell.write("file", "second\n");
+    client.member_list(true).await.unwrap();
+    store
+        .as_root("user passwd app --interactive=false < file")
+        .unwrap();
+    client.member_list(true).await.unwrap();
+
+    store
+        .as_root("user passwd app --interactive=false <<< third")
+        .unwrap();
+    for change in ["true", ": > file", "rm file", "mkfifo file"] {
+        store.shell.run(change).unwrap();
+        let error = client.member_list(true).await.unwrap_err();
+        assert!(
+            error.to_string().contains("authentication failed"),
+            "{change}: {error}"
+        );
+        assert!(!error.is_refusal(), "{change}: {error}");
+    }
+    store.shell.run("rm file; echo third > file").unwrap();
+    client.member_list(true).await.unwrap();
+}
+
+#[tokio::test]
+async fn running_programs_read_their_password_file_again() {
+    let store = Store::start().await;
+    let Store { shell, endpoint, .. } = &store;
+    shell.write("file", "old\n");
+    store.add("app", "--interactive=false < file");
+
+    let login = "--user app --password-file file";
+    let web = format!("127.0.0.1:{}", free_ports(1));
+    let _web = shell.start(
+        "web",
+        &format!("quorate web --endpoints {endpoint} {login} --listen {web}"),
+    );
+    let flags = format!("--standby-of {endpoint} --standby-user app --standby-password-file file");
+    let (_standby, standby_port) = shell.member("quorate node", "http", &flags);
+    let script = format!(
+        "quorate --endpoints {endpoint} {login} --command-timeout 60s \
+         lock held -- sh -c 'touch locked; until [ -e release ]; do sleep 0.1; done'"
+    );
+    let mut lock = shell.start("lock", &script);
+    let page = format!("quorate health http://{web}/api/names");
+    let copied = format!("quorate --endpoints 127.0.0.1:{standby_port} --user root:root get --consistency s");
+    shell
+        .until(&format!(
+            "test -e locked; {page}; {copied} --prefix held | grep held"
+        ))
+        .await;
+
+    shell.write("file", "new\n");
+    store
+        .as_root("user passwd app --interactive=false < file")
+        .unwrap();
+    store.as_root("put k rotated").unwrap();
+
+    shell.until(&format!("{page}; {copied} k | grep rotated")).await;
+    shell.write("release", "");
+    assert!(lock.wait_for_exit(DEADLINE).await.success(), "{}", lock.log());
+    assert!(!store.as_root("get --prefix held").unwrap().contains("held/"));
+}
+
+#[tokio::test]
+async fn passwd_fails_for_a_user_who_cannot_have_a_password() {
+    let store = Store::start().await;
+    store.as_root("user add machine --no-password").unwrap();
+
+    let output = store
+        .as_root("user passwd machine --interactive=false <<< new")
+        .unwrap_err();
+    assert!(
+        output.contains("--no-password") && !output.contains("updated"),
+        "{output}"
+    );
+}
+
+#[tokio::test]
+async fn a_root_password_in_the_environment_prevents_only_a_new_cluster() {
+    let shell = Shell::new();
+    let port = free_ports(2);
+    let node = format!("quorate node {}", member_flags("http", port));
+
+    for variable in ["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE"] {
+        let mut refused = shell.start(variable, &format!("env {variable}=hunter2 {node}"));
+        assert!(!refused.wait_for_exit(DEADLINE).await.success());
+        let log = refused.log();
+        assert!(log.contains("auth enable") && !log.contains("hunter2"), "{log}");
+    }
+
+    for password in ["", "hunter2"] {
+        let mut started = shell.start("node", &format!("env ETCD_ROOT_PASSWORD={password} {node}"));
+        shell
+            .until(&format!("quorate health http://127.0.0.1:{port}/readyz"))
+            .await;
+        assert!(started.terminate(DEADLINE).await.success());
+    }
 }
