@@ -3,7 +3,7 @@
 //! May import `format`, `telemetry` and `runtime`. It knows nothing of the network, and does not run Raft.
 //!
 //! The directory contains `LOCK`, `identity.json`, `identity.copy`, `wal/` and `store/`. It can also contain `fixtures/` (with `--auto-tls`),
-//! `revisions.json` (with auto-compaction), `revisions.unarchived` (with an archive),
+//! `revisions.json` (with auto-compaction), `revisions.unarchived` (with an archive), `tokens.used` (with simple tokens),
 //! `store.reserve` (when little space is free) and `last-error.json` (after a disk error).
 
 pub(crate) mod allowance;

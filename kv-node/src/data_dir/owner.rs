@@ -8,10 +8,11 @@ use kv_wal::internals::incidents;
 use super::log_dir::SUBDIRECTORY;
 
 /// Prefixes of the names that a node creates in its data directory, or in a shared one. Other files of root stay root's.
-const CREATED: [&str; 7] = [
+const CREATED: [&str; 8] = [
     "identity.",
     "revisions.",
     "last-error.",
+    "tokens.",
     "wal",
     "store",
     "fixtures",

@@ -8,6 +8,7 @@
 //! | `maintenance` | compaction, backups, alarms, comparing members |
 //! | `archiver`, `replication` | the archive; following another cluster as a standby, and taking over |
 //! | `cluster_config`, `change_stream` | shared by the archiver and replication: the lineage, options and change stream |
+//! | `tokens` | tells the other members which tokens are in use |
 //! | `env`, `faults` | the disk, network and clocks that a node is given, and how the demo breaks them |
 
 use std::{
@@ -16,7 +17,7 @@ use std::{
 };
 
 use kv_archive::internals::Parent;
-use kv_core::{Alarm, AlarmKind, AuthError, Caller, Command, Outcome, Source};
+use kv_core::{Alarm, AlarmKind, Caller, Command, Outcome, Source};
 use kv_store::{Store, StoreFault, internals::Times};
 use kv_wal::Wal;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};
@@ -37,6 +38,7 @@ pub(crate) mod features;
 pub(crate) mod maintenance;
 pub(crate) mod replication;
 mod token_salt;
+pub(crate) mod tokens;
 
 use crate::{
     cluster::{
@@ -111,6 +113,7 @@ pub(crate) struct NodeInner {
     pub(crate) wal: Wal,
     pub(crate) store: Store,
     pub(crate) authenticator: Authenticator,
+    pub(crate) tokens: tokens::TokenSharing,
     pub(crate) hub: Hub,
     pub(crate) watch_progress_interval: Duration,
     /// Whether the node has begun to serve clients.
@@ -188,17 +191,6 @@ impl Node {
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
         self.inner.proposer.propose(command, deadline).await
-    }
-
-    /// The caller that a token belongs to; `None` if authentication is disabled, according to the locally applied
-    /// state.
-    ///
-    /// # Errors
-    /// [`AuthError::InvalidToken`].
-    pub(crate) fn caller(&self, token: &[u8]) -> Result<Option<Caller>, AuthError> {
-        self.inner
-            .authenticator
-            .caller(&self.inner.store, token, self.token_salt())
     }
 
     /// Identifies callers by their tokens.

@@ -3,6 +3,7 @@
 //! | module | contents |
 //! | --- | --- |
 //! | `session`, `calls` | the only path to the data: authenticates the caller, checks the request, makes reads linearizable |
+//! | `token` | whether a token is valid |
 //! | `guard` | who may call which gRPC method |
 //! | `accounting` | records requests in the audit log and the per-client counts |
 
@@ -12,3 +13,4 @@ pub(super) mod guard;
 #[cfg(feature = "planted")]
 pub(super) mod planted;
 pub(super) mod session;
+mod token;

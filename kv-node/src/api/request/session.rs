@@ -14,6 +14,10 @@ use std::{
     time::Duration,
 };
 
+use futures::{
+    FutureExt,
+    future::{BoxFuture, select},
+};
 use http::{Extensions, HeaderMap, HeaderName, HeaderValue, header::AUTHORIZATION};
 use kv_core::{
     AuthError, Caller, Command, Error, KeyRange, Level, LevelRequest, Range, RangeResult, Request, Response,
@@ -21,7 +25,7 @@ use kv_core::{
 };
 use kv_proto::{
     Method,
-    internals::hold::{Client, HoldPolicy},
+    internals::hold::{Client, DEFAULT_HOLD, HoldPolicy},
 };
 use kv_store::RangePieces;
 use kv_tls::PeerCertificate;
@@ -39,7 +43,7 @@ use crate::{
     cluster::membership::changes::ChangeError,
     consensus::read_index::ReadBarrierError,
     format::types::{AppliedClusterConfig, ProposeError},
-    security::auth::{Source, is_diagnosis_token},
+    security::auth::{Source, TokenStatus, is_diagnosis_token},
     telemetry::instruments::Meter,
 };
 
@@ -153,6 +157,13 @@ impl Api {
             (None, _) => Credentials::Nothing,
         };
 
+        // The call may fail before its token is checked, which must not expire during the outage.
+        if let Credentials::Token(token) = &credentials
+            && self.node().leader().is_none()
+        {
+            self.node().extend_token(token.bytes());
+        }
+
         // The gateway and the guard know more about the call than its metadata tells.
         let policy = extensions.get::<HoldPolicy>().copied();
         let policy = policy.unwrap_or_else(|| HoldPolicy::new(None, headers));
@@ -178,9 +189,7 @@ impl Session {
         self.policy.client
     }
 
-    /// Identifies the caller. An unknown token can be the result of a change that this node has not applied yet, so
-    /// the node catches up before it rejects one. Without a quorum, the local state decides. Tokens are ignored while
-    /// authentication is disabled.
+    /// Identifies the caller. Tokens are ignored while authentication is disabled.
     pub(in crate::api) async fn caller(&self) -> Result<Caller, ApiError> {
         let token = match &self.credentials {
             Credentials::Nothing => return Ok(Caller::Anonymous),
@@ -188,14 +197,12 @@ impl Session {
             Credentials::Token(token) => token,
         };
         if let Some(caller) = token.caller.get() {
+            // A client that uses only one stream needs its token again when it reconnects.
+            self.node().extend_token(token.bytes());
             return Ok(caller.clone());
         }
-        let lookup = || self.node().caller(token.bytes());
-        let mut found = lookup();
-        if found.is_err() && self.barrier().await.is_ok() {
-            found = lookup();
-        }
-        let Some(caller) = found? else {
+
+        let Some(caller) = self.with_leader(|| self.token_caller(token.bytes())).await? else {
             return Ok(Caller::Anonymous);
         };
         Ok(token.caller.get_or_init(|| caller).clone())
@@ -218,8 +225,21 @@ impl Session {
                     .authenticator()
                     .verify_for_diagnosis(node.store(), token, node.token_salt())?)
             }
+            None if self.needs_diagnosis_login() => Err(AuthError::InvalidToken.into()),
             None => self.check(Request::User).await,
         }
+    }
+
+    /// Whether only a leader could confirm the token of the console or of our client. After a
+    /// rejection, these log in for diagnosis, which needs no leader.
+    fn needs_diagnosis_login(&self) -> bool {
+        let Credentials::Token(token) = &self.credentials else {
+            return false;
+        };
+        matches!(self.client(), Client::Quorate | Client::Rest)
+            && token.caller.get().is_none()
+            && self.node().leader_fault().is_some()
+            && self.node().use_token(token.bytes()) == TokenStatus::Idle
     }
 
     /// Like [`Session::check_diagnosis`], and logs a refusal of this action.
@@ -266,11 +286,27 @@ impl Session {
         }
     }
 
+    /// Resolves when a watch has to end, because it would miss changes.
+    ///
+    /// etcd never ends a watch at a member that has fallen behind, and most of its clients would not
+    /// resume one. Their watches are held like calls, unless they require a leader.
+    pub(in crate::api) fn watch_end(&self) -> BoxFuture<'static, ApiError> {
+        let (cut_off, grace) = match (self.policy.requires_leader, self.client()) {
+            (true, Client::EtcdGo) => (self.cut_off(self.watch_grace()), Duration::ZERO),
+            (true, _) => return self.misses_changes(self.watch_grace()),
+            (false, Client::Etcd) => (self.retired(), DEFAULT_HOLD),
+            (false, _) => (self.retired(), Duration::ZERO),
+        };
+        select(cut_off, self.left_behind(grace))
+            .map(|ended| ended.factor_first().0)
+            .boxed()
+    }
+
     /// How much longer than other streams a watch that requires a leader stays open without one.
     ///
     /// etcd ends such a watch after three to five election timeouts, and its clients do not resume
     /// it. Streams end after three here, so those clients get two more.
-    pub(in crate::api) fn watch_grace(&self) -> Duration {
+    fn watch_grace(&self) -> Duration {
         if self.policy.is_held() {
             2 * self.node().inner.leadership.election()
         } else {

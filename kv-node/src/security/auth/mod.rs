@@ -7,7 +7,9 @@
 //!   password is changed, the user is deleted, or authentication is disabled.
 //! - Plain passwords are never written to the log or to disk.
 
+mod bearer;
 mod diagnosis;
+mod extensions;
 mod jwt;
 mod options;
 mod password_queue;
@@ -23,24 +25,16 @@ use std::{
 use kv_core::{Auth, AuthError, Caller, PasswordHash, Secret};
 use kv_store::Store;
 
+use bearer::Bearer;
 pub(crate) use diagnosis::is_diagnosis_token;
+pub(crate) use extensions::{EXTENSIONS_BYTES_MAX, Extensions, Lifetime};
 pub(crate) use jwt::{Jwt, JwtError};
 pub(crate) use options::TokenOptionsError;
 pub use options::{AuthOptions, TokenKind};
 pub(crate) use passwords::{PasswordError, Passwords, given_hash};
-pub(crate) use simple::Uses;
 pub(crate) use source::{ConnectionInfo, Source};
 
 use crate::runtime::wall_clock::UnixClock;
-
-/// The user that a token was issued to.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Bearer {
-    /// The user's name.
-    pub name: String,
-    /// The auth revision at which the user authenticated.
-    pub revision: u64,
-}
 
 /// What a token can be used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,15 +50,13 @@ pub(crate) enum Scope {
 #[error("this node can only verify tokens, not sign them")]
 pub struct VerifyOnly;
 
-/// Issues and verifies tokens.
+/// The kind of tokens, and what is needed to issue them.
 #[derive(Debug, Clone)]
 pub(crate) enum Tokens {
     /// Tokens that only this cluster accepts, based on a secret that all its nodes share.
     Simple {
         /// Lifetime of a token that is not used.
         ttl: Duration,
-        /// The tokens that are used on this node.
-        uses: Arc<Uses>,
     },
     /// JSON Web Tokens. Other systems can have the key, too.
     Jwt(Box<Jwt>),
@@ -82,22 +74,23 @@ impl Tokens {
         now: Duration,
     ) -> Result<String, VerifyOnly> {
         match self {
-            Tokens::Simple { ttl, .. } => Ok(simple::issue(bearer, secret, now + *ttl)),
+            Tokens::Simple { ttl } => Ok(simple::issue(bearer, secret, now + *ttl)),
             Tokens::Jwt(jwt) => jwt.issue(bearer, now),
         }
     }
+}
 
-    /// Returns the user that the token was issued to, or `None` if the token is invalid or has expired. `now` is
-    /// the time since 1970.
-    pub(crate) fn verify(&self, token: &[u8], secret: &Secret, now: Duration) -> Option<Bearer> {
-        match self {
-            Tokens::Simple { ttl, uses } => {
-                let token = simple::read(token, secret)?;
-                uses.accept(&token, *ttl, now).then_some(token.bearer)
-            }
-            Tokens::Jwt(jwt) => jwt.verify(token, now),
-        }
-    }
+/// What a node can tell about a token from its own state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum TokenStatus {
+    /// Authentication is disabled.
+    Ignored,
+    Valid(Caller, Lifetime),
+    /// The token has expired, unless it was used on another member.
+    Idle,
+    /// The token was issued after a change of the users that this node has not applied yet.
+    TooNew,
+    Invalid,
 }
 
 /// Characters of a user name that are logged. Failed logins can contain any text.
@@ -121,6 +114,7 @@ pub enum LoginError {
 #[derive(Clone)]
 pub(crate) struct Authenticator {
     tokens: Tokens,
+    extensions: Arc<Extensions>,
     diagnosis_ttl: Duration,
     passwords: Passwords,
     /// Held while the hash of a user from etcd is replaced.
@@ -138,6 +132,7 @@ impl Authenticator {
     pub(crate) fn new(options: &AuthOptions, now: UnixClock) -> Result<Authenticator, JwtError> {
         Ok(Authenticator {
             tokens: options.open()?,
+            extensions: Arc::new(Extensions::new(options.simple_ttl, now.clone())),
             diagnosis_ttl: options.simple_ttl,
             passwords: Passwords::new(options.bcrypt_cost),
             rehashing: Arc::default(),
@@ -164,22 +159,35 @@ impl Authenticator {
         }
     }
 
-    /// The caller for a token, according to the locally applied state; `None` if authentication is disabled.
-    ///
-    /// # Errors
-    /// [`AuthError::InvalidToken`].
-    pub(crate) fn caller(
-        &self,
-        store: &Store,
-        token: &[u8],
-        salt: Option<Secret>,
-    ) -> Result<Option<Caller>, AuthError> {
+    /// Whether the use of a token extends its lifetime.
+    pub(crate) fn extends_tokens(&self) -> bool {
+        matches!(self.tokens, Tokens::Simple { .. })
+    }
+
+    pub(crate) fn extensions(&self) -> &Extensions {
+        &self.extensions
+    }
+
+    /// Checks a token against the locally applied state, and extends a valid simple token.
+    pub(crate) fn use_token(&self, store: &Store, token: &[u8], salt: Option<Secret>) -> TokenStatus {
         let Some(secret) = store.auth(|auth| signing_key(auth, salt)) else {
-            return Ok(None);
+            return TokenStatus::Ignored;
         };
-        let bearer = self.tokens.verify(token, &secret, (self.now)());
-        let Bearer { name, revision } = bearer.ok_or(AuthError::InvalidToken)?;
-        store.auth(|auth| auth.caller(&name, revision)).map(Some)
+        if let Tokens::Jwt(jwt) = &self.tokens {
+            let bearer = jwt.verify(token, (self.now)());
+            return bearer.map_or(TokenStatus::Invalid, |bearer| check_bearer(store, &bearer));
+        }
+
+        let Some(token) = simple::read(token, &secret) else {
+            return TokenStatus::Invalid;
+        };
+        match check_bearer(store, &token.bearer) {
+            TokenStatus::Valid(caller, _) => match self.extensions.record_use(&token) {
+                Some(lifetime) => TokenStatus::Valid(caller, lifetime),
+                None => TokenStatus::Idle,
+            },
+            other => other,
+        }
     }
 
     /// Checks a token with [`Scope::Diagnosis`], according to the locally applied state.
@@ -262,6 +270,15 @@ impl Authenticator {
         }
         self.passwords.hash(from, password).await.map(Some)
     }
+}
+
+/// Checks that the user of a token exists, and still has the same credentials.
+fn check_bearer(store: &Store, bearer: &Bearer) -> TokenStatus {
+    store.auth(|auth| match auth.caller(&bearer.name, bearer.revision) {
+        Ok(caller) => TokenStatus::Valid(caller, Lifetime::Unchanged),
+        Err(_) if bearer.revision > auth.revision() => TokenStatus::TooNew,
+        Err(_) => TokenStatus::Invalid,
+    })
 }
 
 /// The key for tokens; `None` while authentication is disabled. See `node::token_salt` for the salt.

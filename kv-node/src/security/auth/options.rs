@@ -1,6 +1,6 @@
 //! Parses `--auth-token`, in etcd's format: `simple`, or `jwt,pub-key=…,priv-key=…,sign-method=…,ttl=…`.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use super::{
     Tokens,
@@ -133,10 +133,7 @@ impl AuthOptions {
     /// See `JwtError`.
     pub(crate) fn open(&self) -> Result<Tokens, JwtError> {
         match &self.kind {
-            TokenKind::Simple => Ok(Tokens::Simple {
-                ttl: self.simple_ttl,
-                uses: Arc::default(),
-            }),
+            TokenKind::Simple => Ok(Tokens::Simple { ttl: self.simple_ttl }),
             TokenKind::Jwt {
                 sign_method,
                 pub_key,

@@ -5,53 +5,29 @@
 //! others, also after a restart. Layout before base64: MAC (32 bytes, keyed BLAKE3), expiry in seconds since 1970
 //! (8, big endian), auth revision (8, big endian), the user's name.
 //!
-//! As in etcd, a token does not expire on a node where it is in use: some clients log in only once.
+//! As in etcd, a token does not expire while it is in use. See `extensions`.
 
-use std::{collections::HashMap, time::Duration};
+use std::time::Duration;
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use kv_core::Secret;
-use parking_lot::RwLock;
 
-use super::Bearer;
+use super::bearer::Bearer;
 
 /// Part of the MAC's input, so that the secret can be used for other purposes, too.
 const PURPOSE: &[u8] = b"quorate token 1";
 const MAC_BYTES: usize = 32;
 const NUMBERS_BYTES: usize = 16;
-/// A use is recorded if the last recorded one is older than this part of the TTL.
-const RECORDED_PART: u32 = 16;
+
+/// The first half of a token's MAC. It identifies the token, but cannot be used in its place.
+pub(super) type TokenId = [u8; MAC_BYTES / 2];
 
 /// A token that this cluster has issued.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Token {
-    mac: [u8; MAC_BYTES],
+    pub(super) id: TokenId,
     pub(super) until: Duration,
     pub(super) bearer: Bearer,
-}
-
-/// When each token was last used on this node.
-#[derive(Debug, Default)]
-pub(crate) struct Uses(RwLock<HashMap<[u8; MAC_BYTES], Duration>>);
-
-impl Uses {
-    /// Whether a token is valid now. If so, it stays valid for at least another `ttl`.
-    pub(super) fn accept(&self, token: &Token, ttl: Duration, now: Duration) -> bool {
-        let recorded = self.0.read().get(&token.mac).copied();
-        let tolerance = ttl / RECORDED_PART;
-        let is_valid = |used: Duration| now < used + ttl + tolerance;
-        if now >= token.until && !recorded.is_some_and(is_valid) {
-            return false;
-        }
-        if recorded.is_none_or(|used| now >= used + tolerance) {
-            let mut uses = self.0.write();
-            if recorded.is_none() {
-                uses.retain(|_, used| is_valid(*used));
-            }
-            uses.insert(token.mac, now);
-        }
-        true
-    }
 }
 
 pub(super) fn issue(bearer: &Bearer, secret: &Secret, until: Duration) -> String {
@@ -73,7 +49,7 @@ pub(super) fn read(token: &[u8], secret: &Secret) -> Option<Token> {
     let (until, rest) = body.split_first_chunk::<8>()?;
     let (revision, name) = rest.split_first_chunk::<8>()?;
     Some(Token {
-        mac: *shown,
+        id: *shown.first_chunk()?,
         until: Duration::from_secs(u64::from_be_bytes(*until)),
         bearer: Bearer {
             name: String::from_utf8(name.to_vec()).ok()?,
@@ -123,23 +99,5 @@ mod tests {
         fn garbage_is_no_token(garbage: Vec<u8>) {
             prop_assert_eq!(read(&garbage, &SECRET), None);
         }
-    }
-
-    #[test]
-    fn tokens_expire_unless_they_are_used() {
-        let bearer = Bearer {
-            name: "ann".to_owned(),
-            revision: 3,
-        };
-        let issued = issue(&bearer, &SECRET, at(100));
-        let token = read(issued.as_bytes(), &SECRET).unwrap();
-        let uses = Uses::default();
-        let ttl = at(100);
-        assert!(!uses.accept(&token, ttl, at(100)), "it was never used");
-        for now in [50, 149, 248] {
-            assert!(uses.accept(&token, ttl, at(now)), "{now}");
-        }
-        assert!(!uses.accept(&token, ttl, at(355)));
-        assert!(!Uses::default().accept(&token, ttl, at(149)), "another node");
     }
 }

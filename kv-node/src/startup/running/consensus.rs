@@ -172,6 +172,7 @@ impl Running {
                 hub,
                 watch_progress_interval: self.settings.watch_progress_interval,
                 serves: watch::Sender::new(false),
+                tokens: Default::default(),
                 leader_waits: Semaphore::new(LEADER_WAITS_MAX),
                 leader_transfer,
                 proposer,

@@ -31,7 +31,7 @@ use crate::{
             alarms, allowance, compaction, corruption, erase, forks, format, log_size, repair::Repairer,
             schedule, scrub, sweep, unreadable_log,
         },
-        replication,
+        replication, tokens,
     },
     overview::{self, Machine, Overview},
     runtime::{blocking::block_in_place, wall_clock::UnixClock},
@@ -55,6 +55,7 @@ impl Running {
     pub(super) fn serve(&self, node: &Node, deps: &Dependencies, join: bool) {
         let machine = self.machine(deps.free_bytes.clone());
         let overview = Overview::new(node.clone(), deps.network.clone(), deps.client.clone(), machine);
+        block_in_place(|| tokens::file::load(node, &self.settings.data_dir));
         self.serve_peers(node, deps, &overview);
         let member = self.local.lock().seen().member;
         let client_urls = member.client_urls.clone();
@@ -67,6 +68,7 @@ impl Running {
         self.start_cluster_tasks(node, deps);
         self.start_observers(node, deps, &overview);
         self.serve_clients(node, deps, overview, client_urls);
+        self.start_token_sharing(node, deps);
         let Ids {
             cluster_id,
             member_id,
@@ -121,6 +123,7 @@ impl Running {
         let calls = overview.add_to(calls);
         let calls = allowance::add_to(calls, cluster_id, &inner.space);
         let calls = archiver::unarchived::add_to(calls, node, &self.settings.copies);
+        let calls = tokens::exchange::add_to(calls, node);
         let reviews = allowance::start(node.clone(), deps.client.clone(), self.local.clone());
         tasks::spawn(node, "quota-allowance", reviews);
         self.peers.set(Front {
@@ -423,6 +426,18 @@ impl Running {
             ),
         );
         tasks::spawn_finite(node, "service-manager", service_manager::inform(node.clone()));
+    }
+
+    /// Starts the tasks that exchange and save which tokens are in use.
+    fn start_token_sharing(&self, node: &Node, deps: &Dependencies) {
+        let exchange = tokens::exchange::run(node.clone(), deps.client.clone());
+        tasks::spawn(node, "token-exchange", exchange);
+
+        let first_round = tokens::exchange::fetch_at_start(node.clone());
+        tasks::spawn_finite(node, "first-token-exchange", first_round);
+
+        let saving = tokens::file::run(node.clone(), self.settings.data_dir.clone());
+        tasks::spawn(node, "token-file", saving);
     }
 
     fn machine(&self, free_bytes: FreeBytes) -> Machine {

@@ -17,7 +17,7 @@ use crate::{
     consensus::health::limits::NEW_LEADER_DELAY,
     consensus::raft::closing,
     data_dir::identity::Identity,
-    node::{Node, archiver},
+    node::{Node, archiver, tokens},
     runtime::blocking::{block_in_place, spawn_blocking},
 };
 
@@ -126,7 +126,10 @@ impl Running {
         let store = node.inner.store.clone();
         let wal = node.inner.wal.clone();
         let local = self.local.clone();
+        let data_dir = self.settings.data_dir.clone();
+        let node = node.clone();
         let closed = spawn_blocking(move || {
+            tokens::file::save(&node, &data_dir);
             let synced = store.sync();
             if synced.is_ok()
                 && store.trouble().is_none()

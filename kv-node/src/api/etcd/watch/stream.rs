@@ -10,10 +10,7 @@ use std::{
     time::Instant,
 };
 
-use futures::{
-    FutureExt, Stream, StreamExt,
-    future::{BoxFuture, select},
-};
+use futures::{FutureExt, Stream, StreamExt, future::BoxFuture};
 use kv_core::KeyRange;
 use kv_proto::{
     Method,
@@ -133,7 +130,7 @@ enum Happened {
 }
 
 impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
-    pub(super) fn new(session: Session, requests: R, feed: Feed, needs_leader: bool) -> WatchStream<R> {
+    pub(super) fn new(session: Session, requests: R, feed: Feed) -> WatchStream<R> {
         let opened_behind = *session.node().inner.leadership.serving().left_behind.borrow();
         WatchStream {
             requests,
@@ -145,12 +142,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             progress_asked: false,
             reports: None,
             stop: Box::pin(session.node().stopping().cancelled_owned()),
-            cut_off: if needs_leader {
-                session.misses_changes(session.watch_grace())
-            } else {
-                let first = select(session.retired(), session.left_behind());
-                first.map(|ended| ended.factor_first().0).boxed()
-            },
+            cut_off: session.watch_end(),
             opened_behind,
             call: StreamCall::new(&session, Method::Watch),
             session,
@@ -294,6 +286,10 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     async fn create(&mut self, create: WatchCreateRequest) {
         let answer = match self.try_create(create).await {
             Ok((id, revision)) => self.blank(id, revision),
+            // The token cannot be checked now. Clients retry a stream, but not a canceled watch.
+            Err(CreateWatchError::NotAllowed(error @ (ApiError::Read(_) | ApiError::NoConnection))) => {
+                return self.end(error.into());
+            }
             Err(refusal) => WatchResponse {
                 canceled: true,
                 cancel_reason: refusal.to_string(),

@@ -1,0 +1,50 @@
+//! Decides whether a token is valid, with the help of the other members if necessary.
+
+use kv_core::{AuthError, Caller};
+
+use super::calls::Api;
+use crate::{
+    api::errors::ApiError,
+    consensus::read_index::ReadBarrierError,
+    security::auth::{Lifetime, TokenStatus},
+};
+
+impl Api {
+    /// The caller that a token belongs to; `None` while authentication is disabled.
+    ///
+    /// # Errors
+    /// [`ReadBarrierError::NoLeader`] if only a quorum could tell. Some clients never recover from
+    /// [`AuthError::InvalidToken`].
+    pub(super) async fn token_caller(&self, token: &[u8]) -> Result<Option<Caller>, ApiError> {
+        // The waits are boxed, so that calls with a valid token have small futures.
+        let mut status = self.node().use_token(token);
+        if !matches!(status, TokenStatus::Valid(..) | TokenStatus::Ignored) {
+            status = Box::pin(self.recheck_token(token)).await?;
+        }
+        if let TokenStatus::Valid(_, Lifetime::ExtendedLate) = status {
+            Box::pin(self.node().until_tokens_are_shared()).await;
+        }
+
+        match status {
+            TokenStatus::Ignored => Ok(None),
+            TokenStatus::Valid(caller, _) => Ok(Some(caller)),
+            TokenStatus::Idle | TokenStatus::TooNew | TokenStatus::Invalid => {
+                Err(AuthError::InvalidToken.into())
+            }
+        }
+    }
+
+    /// Catches up with the cluster, and checks a token again.
+    async fn recheck_token(&self, token: &[u8]) -> Result<TokenStatus, ReadBarrierError> {
+        let node = self.node();
+        let deadline = self.deadline();
+        let barrier = node.read_barrier(deadline).await;
+
+        match (node.use_token(token), barrier) {
+            (TokenStatus::Idle, Ok(())) => node.use_idle_token(token, deadline).await,
+            // After a timeout, the client could not know that its write was not executed.
+            (TokenStatus::Idle | TokenStatus::TooNew, Err(_)) => Err(ReadBarrierError::NoLeader),
+            (status, _) => Ok(status),
+        }
+    }
+}

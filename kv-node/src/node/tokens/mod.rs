@@ -1,0 +1,146 @@
+//! Keeps a simple token valid on all members while any of them sees it in use, without the log.
+//!
+//! Each member has a table of extended tokens. In a *round*, it exchanges the changes of that
+//! table with every other member. It begins a round:
+//!
+//! - when it has extended a token. If less than half of the lifetime was left, the call waits until
+//!   a majority knows, so that the client's next call does not depend on this member;
+//! - before it rejects a token as expired. Without a quorum, it cannot tell, and does not reject;
+//! - when it starts, so that the table survives the replacement of all members.
+//!
+//! Rounds are shared and rate-limited, so their cost does not grow with the number of calls. A file
+//! preserves the table if all members restart. Releases up to 0.1.4 take no part.
+
+pub(crate) mod exchange;
+pub(crate) mod file;
+
+use std::{collections::BTreeMap, time::Duration};
+
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, timeout, timeout_at},
+};
+
+use super::{Node, ReadBarrierError};
+use crate::security::auth::{Lifetime, TokenStatus};
+
+/// How long a call waits for members whose response it can do without.
+const OPTIONAL_WAIT: Duration = Duration::from_millis(500);
+
+/// Connects the calls of clients with the tasks that exchange and save the table.
+#[derive(Default)]
+pub(crate) struct TokenSharing {
+    /// The number of the latest round.
+    round: watch::Sender<u64>,
+    peers: watch::Sender<Peers>,
+    unsaved: Notify,
+    /// The version of the table that is in the file. Locked while the file is written.
+    saved_version: Mutex<u64>,
+}
+
+/// The other members by ID.
+type Peers = BTreeMap<u64, Progress>;
+
+/// How far the exchange with one member has come.
+#[derive(Default)]
+struct Progress {
+    /// The latest round that has been completed.
+    round: u64,
+    /// Whether the last attempt has failed.
+    is_failing: bool,
+}
+
+impl TokenSharing {
+    /// Returns the number of a round whose messages have not been sent yet.
+    fn begin_round(&self) -> u64 {
+        self.round.send_modify(|round| *round += 1);
+        *self.round.borrow()
+    }
+
+    async fn until(&self, condition: impl FnMut(&Peers) -> bool) {
+        // This cannot fail, because `self` holds the sender.
+        let _ = self.peers.subscribe().wait_for(condition).await;
+    }
+}
+
+impl Node {
+    /// Checks a token against this node's own state. If it is valid, this counts as a use.
+    pub(crate) fn use_token(&self, token: &[u8]) -> TokenStatus {
+        let status = self
+            .authenticator()
+            .use_token(self.store(), token, self.token_salt());
+        if let TokenStatus::Valid(_, Lifetime::Extended | Lifetime::ExtendedLate) = status {
+            self.inner.tokens.begin_round();
+            self.inner.tokens.unsaved.notify_one();
+        }
+        status
+    }
+
+    /// Counts a use of a token that need not be checked.
+    pub(crate) fn extend_token(&self, token: &[u8]) {
+        if self.authenticator().extends_tokens() {
+            self.use_token(token);
+        }
+    }
+
+    /// Waits briefly until a majority knows of the tokens that this node has extended.
+    pub(crate) async fn until_tokens_are_shared(&self) {
+        if self.leader().is_none() {
+            return;
+        }
+
+        let round = *self.inner.tokens.round.borrow();
+        let shared = self.inner.tokens.until(|peers| self.has_majority(peers, round));
+        // After a timeout, the exchange continues in the background.
+        let _ = timeout(OPTIONAL_WAIT, shared).await;
+    }
+
+    /// Like [`Node::use_token`], after asking the other members for the uses that they have seen.
+    ///
+    /// # Errors
+    /// [`ReadBarrierError::NoLeader`] if too few members respond to call the token expired.
+    pub(crate) async fn use_idle_token(
+        &self,
+        token: &[u8],
+        deadline: Instant,
+    ) -> Result<TokenStatus, ReadBarrierError> {
+        let sharing = &self.inner.tokens;
+        let round = sharing.begin_round();
+
+        // A member that was cut off until now may be the only one that has seen a use.
+        let members = self.members();
+        let all_asked = sharing.until(|peers| {
+            let mut others = members
+                .iter()
+                .filter(|member| member.id != self.inner.ids.member_id);
+            others.all(|member| {
+                peers
+                    .get(&member.id)
+                    .is_some_and(|peer| peer.round >= round || peer.is_failing)
+            })
+        });
+        let _ = timeout(OPTIONAL_WAIT, all_asked).await;
+        match self.use_token(token) {
+            TokenStatus::Idle => {}
+            status => return Ok(status),
+        }
+
+        // A member that reaches only the leader can serve, so it must also be able to reject.
+        let decided = sharing.until(|peers| {
+            let leader = self.leader().and_then(|leader| peers.get(&leader));
+            self.has_majority(peers, round) || leader.is_some_and(|leader| leader.round >= round)
+        });
+        timeout_at(deadline, decided)
+            .await
+            .map_err(|_| ReadBarrierError::NoLeader)?;
+        Ok(self.use_token(token))
+    }
+
+    /// Whether this node and the members that have completed a round are a majority of the voters.
+    fn has_majority(&self, peers: &Peers, round: u64) -> bool {
+        let completed = peers.iter().filter(|(_, peer)| peer.round >= round);
+        let ids = completed.map(|(id, _)| *id).chain([self.inner.ids.member_id]);
+        ids.filter(|id| self.is_voter(*id)).count() > self.voters() / 2
+    }
+}
