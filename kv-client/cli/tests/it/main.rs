@@ -5,6 +5,7 @@
 mod bench;
 mod bench_kube;
 mod commands;
+mod connection_limit;
 mod edit;
 mod exit_codes;
 mod formats;

@@ -1,0 +1,64 @@
+//! Writes to a server that has reached its connection limit.
+
+use std::{future::pending, sync::Arc, time::Duration};
+
+use kv_client::{Client, Config, Error};
+use kv_proto::etcdserverpb::PutRequest;
+use kv_serve::{Clients, Port, Security, Sender, Timing};
+use tokio::{
+    io::AsyncWriteExt,
+    net::{TcpListener, TcpStream},
+    sync::Notify,
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::support::Scripted;
+
+/// Returns the endpoint of a server, and the connection that keeps it full.
+async fn full_server() -> (String, TcpStream) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let port = Port {
+        security: Security::Plain,
+        clients: Clients::new(1, 100),
+        timing: Timing::default(),
+        window_bytes: 1 << 16,
+        stop: CancellationToken::new(),
+        drain_timeout: Duration::ZERO,
+    };
+
+    let arrived = Arc::new(Notify::new());
+    let notify = arrived.clone();
+    tokio::spawn(port.serve(listener, move |_: Sender| {
+        let notify = notify.clone();
+        move |_| {
+            notify.notify_one();
+            pending::<hyper::Response<String>>()
+        }
+    }));
+
+    let mut busy = TcpStream::connect(address).await.unwrap();
+    busy.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
+    arrived.notified().await;
+    (address.to_string(), busy)
+}
+
+#[tokio::test]
+async fn a_write_is_not_executed_and_its_error_names_the_limit() {
+    let (full, _busy) = full_server().await;
+    let client = Client::new(Config::new([full])).unwrap();
+
+    let error = client.put(PutRequest::default()).await.unwrap_err();
+    assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
+    assert!(error.to_string().ends_with(": too many connections)"), "{error}");
+}
+
+#[tokio::test]
+async fn a_write_goes_to_the_next_endpoint() {
+    let (full, _busy) = full_server().await;
+    let healthy = Scripted::start([]).await;
+    let client = Client::new(Config::new([full, healthy.endpoint()])).unwrap();
+
+    client.put(PutRequest::default()).await.unwrap();
+    assert_eq!(healthy.calls(), 1);
+}
