@@ -23,6 +23,7 @@ mod recover;
 mod releases;
 mod rolled_back;
 mod term_acks;
+mod tokens;
 mod upkeep;
 
 use std::{collections::BTreeMap, path::Path, time::Duration};

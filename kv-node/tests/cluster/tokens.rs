@@ -1,0 +1,196 @@
+//! A simple token stays valid on all members while it is in use, and expires otherwise.
+
+use std::{sync::Arc, time::SystemTime};
+
+use futures::channel::mpsc;
+use kv_proto::etcdserverpb::{
+    LeaseKeepAliveRequest, RangeRequest, WatchCreateRequest, WatchRequest, kv_client::KvClient,
+    lease_client::LeaseClient, watch_client::WatchClient, watch_request::RequestUnion,
+};
+use tonic::{Code, Request};
+
+use super::{
+    auth::{Client, enable},
+    *,
+};
+use crate::common::{HandClock, until_ready};
+
+/// The pause between a client's calls. With a TTL of 300 s, none of them may be forgotten.
+const PAUSE: Duration = Duration::from_secs(200);
+
+/// A cluster in which root has logged in. One more node can join it.
+struct Cluster {
+    nodes: Vec<Up>,
+    /// Moves the wall clocks of all nodes ahead.
+    clock: HandClock,
+    token: String,
+    launcher: Launcher,
+}
+
+impl Cluster {
+    async fn start(founders: usize) -> Cluster {
+        let clock = HandClock::default();
+        let ahead = clock.monotonic();
+        let unix_time = Arc::new(move || SystemTime::UNIX_EPOCH.elapsed().unwrap() + ahead());
+        let launcher = Launcher::new(founders + 1)
+            .joining(founders)
+            .with_settings(|_, settings| settings.auth.bcrypt_cost = Some(4))
+            .with_env(move |_, env| env.unix_time = unix_time.clone());
+
+        let nodes = launcher.found().await;
+        for machine in &launcher.machines[..founders] {
+            until_ready(&machine.client).await;
+        }
+
+        let client = Client::of(&launcher.machines[0]);
+        enable(&client).await;
+        let token = client.login("root", "root's").await;
+        for up in &nodes {
+            up.node.read_barrier(Instant::now() + DEADLINE).await.unwrap();
+        }
+        Cluster {
+            nodes,
+            clock,
+            token,
+            launcher,
+        }
+    }
+
+    async fn start_node(&mut self, at: usize) {
+        self.nodes.push(self.launcher.start(at).await);
+        until_ready(&self.launcher.machines[at].client).await;
+    }
+
+    fn client(&self, at: usize) -> Client {
+        Client::of(&self.launcher.machines[at]).with(&self.token)
+    }
+
+    async fn read_after(&self, pause: Duration, at: usize) -> Result<(), Code> {
+        self.clock.advance(pause);
+        let client = self.client(at);
+        let response = KvClient::new(client.channel())
+            .range(client.request(range()))
+            .await;
+        response.map(drop).map_err(|status| status.code())
+    }
+}
+
+fn range() -> RangeRequest {
+    RangeRequest {
+        key: "k".into(),
+        ..RangeRequest::default()
+    }
+}
+
+/// Makes a call fail without a leader, instead of waiting for one.
+fn requiring_leader<T>(mut request: Request<T>) -> Request<T> {
+    request
+        .metadata_mut()
+        .insert("hasleader", "true".parse().unwrap());
+    request
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_in_use_is_valid_on_other_members_and_on_new_ones() {
+    let mut cluster = Cluster::start(3).await;
+    for at in 0..3 {
+        assert_eq!(cluster.read_after(PAUSE, at).await, Ok(()));
+    }
+
+    cluster.start_node(3).await;
+    assert_eq!(cluster.read_after(PAUSE, 3).await, Ok(()));
+
+    // The only member that has seen the last use is gone.
+    cluster.nodes.pop().unwrap().stop().await;
+    assert_eq!(cluster.read_after(PAUSE, 0).await, Ok(()));
+
+    assert_eq!(cluster.read_after(2 * PAUSE, 1).await, Err(Code::Unauthenticated));
+    stop_all(cluster.nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restart_keeps_a_token_in_use_and_revives_no_other() {
+    let mut cluster = Cluster::start(1).await;
+    assert_eq!(cluster.read_after(PAUSE, 0).await, Ok(()));
+
+    for (downtime, expected) in [(PAUSE, Ok(())), (2 * PAUSE, Err(Code::Unauthenticated))] {
+        cluster.nodes.pop().unwrap().stop().await;
+        cluster.clock.advance(downtime);
+        cluster.start_node(0).await;
+        assert_eq!(cluster.read_after(Duration::ZERO, 0).await, expected);
+    }
+    stop_all(cluster.nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_on_a_stream_keep_its_token_valid() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(0);
+    let (requests, stream) = mpsc::unbounded();
+    let opened = LeaseClient::new(client.channel())
+        .lease_keep_alive(client.request(stream))
+        .await;
+    let mut responses = opened.unwrap().into_inner();
+
+    for _ in 0..3 {
+        cluster.clock.advance(PAUSE);
+        requests.unbounded_send(LeaseKeepAliveRequest { id: 1 }).unwrap();
+        responses.message().await.unwrap();
+    }
+
+    assert_eq!(cluster.read_after(PAUSE, 0).await, Ok(()));
+    stop_all(cluster.nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_quorum_failed_calls_count_as_uses_and_no_token_is_called_expired() {
+    let mut cluster = Cluster::start(2).await;
+    let busy = cluster.client(0);
+    let idle = busy.with(&busy.login("alice", "alice's").await);
+    cluster.nodes.pop().unwrap().stop().await;
+    until("no leader", || cluster.nodes[0].node.leader().is_none()).await;
+
+    let mut kv = KvClient::new(busy.channel());
+    for _ in 0..2 {
+        cluster.clock.advance(PAUSE);
+        let read = kv.range(requiring_leader(busy.request(range()))).await;
+        assert_eq!(read.unwrap_err().code(), Code::Unavailable);
+    }
+
+    let create = WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest::default())),
+    };
+    let mut request = idle.request(futures::stream::iter([create]));
+    // etcd's Go client is held only briefly.
+    request
+        .metadata_mut()
+        .insert("client-api-version", "3.6".parse().unwrap());
+    let mut watch = WatchClient::new(idle.channel())
+        .watch(request)
+        .await
+        .unwrap()
+        .into_inner();
+    assert_eq!(watch.message().await.unwrap_err().code(), Code::Unavailable);
+
+    // The console must learn that it needs a login for diagnosis.
+    let url = format!("http://{}/v1/cluster", cluster.launcher.machines[0].client);
+    let token = idle
+        .request(())
+        .metadata()
+        .get("token")
+        .unwrap()
+        .as_bytes()
+        .to_vec();
+    let overview = reqwest::Client::new()
+        .get(url)
+        .header("authorization", token)
+        .send()
+        .await;
+    assert_eq!(overview.unwrap().status(), 401);
+
+    cluster.start_node(1).await;
+    assert_eq!(cluster.read_after(PAUSE, 1).await, Ok(()));
+    let read = kv.range(idle.request(range())).await;
+    assert_eq!(read.unwrap_err().code(), Code::Unauthenticated);
+    stop_all(cluster.nodes).await;
+}
