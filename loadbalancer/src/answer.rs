@@ -5,15 +5,13 @@
 use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use http::request::Parts;
 use http::{Response, StatusCode};
+use kv_proto::internals::messages;
 
 use crate::backend::Kind;
 use crate::body::ProxyBody;
 use crate::error_page::{self, Advice};
 use crate::grpc_status::{UNKNOWN_OUTCOME, add_error_code, add_status};
 use crate::headers::{EVENT_STREAM, accepts_html, is_grpc};
-
-/// etcd's message for an overloaded server.
-const TOO_MANY: &str = "etcdserver: too many requests";
 
 /// Why no backend answered a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -117,19 +115,19 @@ impl ProxyError {
                 Http::SERVICE_UNAVAILABLE,
                 Code::Unavailable,
                 "not_executed",
-                "no storage node could take the request: it was not executed",
+                messages::NO_NODE,
             ),
             (ProxyError::NotExecuted, Kind::Web) => row(
                 Http::SERVICE_UNAVAILABLE,
                 Code::Unavailable,
                 "not_executed",
-                "no web app could take the request: nothing was changed",
+                messages::NO_WEB_APP,
             ),
             (ProxyError::NoConnection, _) => row(
                 Http::SERVICE_UNAVAILABLE,
                 Code::Unavailable,
                 "not_executed",
-                "there is no connection available",
+                messages::NO_CONNECTION,
             ),
             (ProxyError::Broken, Kind::Node) => {
                 row(Http::BAD_GATEWAY, Code::Unavailable, "unknown", UNKNOWN_OUTCOME)
@@ -156,7 +154,7 @@ impl ProxyError {
                 Http::SERVICE_UNAVAILABLE,
                 Code::ResourceExhausted,
                 "not_executed",
-                TOO_MANY,
+                messages::TOO_MANY_REQUESTS,
             ),
             (ProxyError::NoRoute, _) => row(
                 Http::NOT_FOUND,
@@ -222,7 +220,7 @@ impl ProxyError {
                 Http::HTTP_VERSION_NOT_SUPPORTED,
                 Code::Internal,
                 "not_executed",
-                "gRPC needs HTTP/2",
+                messages::GRPC_OVER_HTTP1,
             ),
         }
     }

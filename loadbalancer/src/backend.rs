@@ -14,7 +14,7 @@ use tokio::sync::{Notify, futures::OwnedNotified};
 
 use crate::health::{FailureKind, Health, State, Thresholds};
 use crate::history::History;
-use crate::upstream::{Dial, Http1Pool, Http2Pool, Limits};
+use crate::upstream::{Dial, Http1Pool, Http2Pool, Limits, SILENCE_GRACE};
 
 /// Kind of a backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
@@ -101,6 +101,8 @@ pub(crate) struct Backend {
     pub history: Mutex<History>,
     /// HTTP/2 connections, for gRPC.
     pub http2: Http2Pool,
+    /// HTTP/2 connections for the calls that would fail if they were taken from a silent node.
+    pub http2_with_grace: Http2Pool,
     /// HTTP/1.1 connections, for everything else.
     pub http1: Arc<Http1Pool>,
     /// Maximum number of requests in flight.
@@ -118,6 +120,9 @@ pub(crate) struct Backend {
     is_concurrent: AtomicBool,
     /// Notified at each check that times out while it is down.
     frozen: Arc<Notify>,
+    /// Like `frozen`, once it has been so for [`SILENCE_GRACE`].
+    frozen_beyond_grace: Arc<Notify>,
+    frozen_since: Mutex<Option<Instant>>,
     name: Mutex<Option<String>>,
     announcement: Mutex<Option<bytes::Bytes>>,
     member_id: AtomicU64,
@@ -140,6 +145,7 @@ impl Backend {
             counters: Counters::default(),
             history: Mutex::new(History::default()),
             http2: Http2Pool::new(dial.clone(), limits),
+            http2_with_grace: Http2Pool::new(dial.clone(), limits).with_grace(),
             http1: Arc::new(Http1Pool::new(dial.clone(), limits)),
             in_flight: AtomicUsize::new(0),
             in_flight_max: limits.in_flight_max,
@@ -150,6 +156,8 @@ impl Backend {
             is_silent: AtomicBool::new(false),
             is_concurrent: AtomicBool::new(false),
             frozen: Arc::default(),
+            frozen_beyond_grace: Arc::default(),
+            frozen_since: Mutex::new(None),
             name: Mutex::new(None),
             announcement: Mutex::new(None),
             member_id: AtomicU64::new(0),
@@ -228,6 +236,25 @@ impl Backend {
     /// Resolves once it is down and does not answer checks at all.
     pub(crate) fn frozen(&self) -> OwnedNotified {
         Arc::clone(&self.frozen).notified_owned()
+    }
+
+    /// Resolves once it has been frozen for [`SILENCE_GRACE`].
+    pub(crate) fn frozen_beyond_grace(&self) -> OwnedNotified {
+        Arc::clone(&self.frozen_beyond_grace).notified_owned()
+    }
+
+    fn notify_if_frozen(&self) {
+        let is_frozen = self.is_silent.load(Relaxed) && self.health.lock().fails_checks();
+        let mut frozen_since = self.frozen_since.lock();
+        if !is_frozen {
+            *frozen_since = None;
+            return;
+        }
+
+        self.frozen.notify_waiters();
+        if frozen_since.get_or_insert_with(Instant::now).elapsed() >= SILENCE_GRACE {
+            self.frozen_beyond_grace.notify_waiters();
+        }
     }
 
     /// The display name: that of the instance, or of the member.
@@ -319,9 +346,7 @@ impl Backend {
         let text = check.text.clone();
         *self.last_check.lock() = Some(check);
         let changed = self.judge(|health, now| health.checked(good, now));
-        if self.is_silent.load(Relaxed) && self.health.lock().fails_checks() {
-            self.frozen.notify_waiters();
-        }
+        self.notify_if_frozen();
         if changed {
             let state = self.state().0.as_str();
             tracing::info!(backend = %self.addr, kind = self.kind.as_str(), state, check = text, "state changed");

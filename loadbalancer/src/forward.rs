@@ -204,11 +204,17 @@ impl Delivery<'_> {
 
     /// Whether a response is a refusal that the client should not get yet.
     fn retries_after(&self, response: &Response<Source>) -> bool {
-        self.attempt.hold.is_some_and(|hold| {
-            hold::is_refusal(response.headers())
-                && self.attempt.replay.is_replayable()
-                && (hold.continues_after_refusal() || self.picker.has_usable())
-        })
+        let headers = response.headers();
+        // A web app may pass on an error of the store after it has done something itself.
+        if self.pool.kind != Kind::Node || !hold::is_refusal(headers) || !self.attempt.replay.is_replayable()
+        {
+            return false;
+        }
+
+        match self.attempt.hold {
+            Some(hold) => hold.continues_after_refusal() || self.picker.has_usable(),
+            None => hold::is_at_connection_limit(headers) && self.picker.has_usable(),
+        }
     }
 
     /// Waits until the nodes should be tried again. Returns `false` if the request has to fail.

@@ -146,6 +146,7 @@ pub(crate) async fn watch(
         backend.set_silent(is_silent);
         if is_silent {
             backend.http2.probe();
+            backend.http2_with_grace.probe();
         }
         // Another node may come up at the address of one that is down.
         if !check.good {

@@ -95,10 +95,18 @@ impl<'a> Attempt<'a> {
         }
     }
 
+    fn needs_grace(&self) -> bool {
+        self.hold.is_some_and(|hold| hold.needs_grace())
+    }
+
     /// Resolves when the client of a stream should reconnect: the balancer stops, or the backend is frozen.
     pub(super) fn interruption(&self, backend: &Backend) -> BoxFuture<'static, ()> {
         let stopping = self.end_streams.clone().cancelled_owned();
-        let frozen = backend.frozen();
+        let frozen = if self.needs_grace() {
+            backend.frozen_beyond_grace()
+        } else {
+            backend.frozen()
+        };
         // gRPC connections have pings instead.
         let ends_if_frozen = !self.is_grpc && backend.is_concurrent();
 
@@ -225,7 +233,13 @@ impl<'a> Attempt<'a> {
         if backend.kind == Kind::Web && headers::is_too_large(&head) {
             return Err(Failure::TooLarge);
         }
-        let connection = backend.http2.connection(reuse == Reuse::Never).await?;
+
+        let pool = if self.needs_grace() {
+            &backend.http2_with_grace
+        } else {
+            &backend.http2
+        };
+        let connection = pool.connection(reuse == Reuse::Never).await?;
         let sending = connection.send(head, body);
         if self.is_grpc {
             // No timeout: the head of a stream may come with its first message. Calls have deadlines of their own.

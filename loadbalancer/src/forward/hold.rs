@@ -6,9 +6,10 @@
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue};
-use kv_proto::Method;
 use kv_proto::internals::hold::{BALANCER_RETRY_HEADER, HoldPolicy, TIMEOUT_HEADER};
+use kv_proto::internals::retry::retry_rule;
 use kv_proto::internals::{ERROR_HEADER, NOT_EXECUTED, OUTCOME_HEADER};
+use kv_proto::{Kind, Method};
 use tokio::time::{Instant, sleep_until};
 
 use crate::pool::Pool;
@@ -20,8 +21,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// gRPC allows eight digits in a timeout.
 const TIMEOUT_DIGITS_MAX: usize = 8;
 
+const TOO_MANY_CONNECTIONS: &str = "too_many_connections";
 /// The errors with which a node says that it cannot serve now, although another one may.
-const UNAVAILABLE: [&str; 7] = [
+const UNAVAILABLE: [&str; 8] = [
     "no_leader",
     "no_connection",
     "no_login",
@@ -29,6 +31,7 @@ const UNAVAILABLE: [&str; 7] = [
     "stopped",
     "timed_out",
     "no_backend",
+    TOO_MANY_CONNECTIONS,
 ];
 
 /// Whether a response says that the node cannot serve, and certainly has not executed the call.
@@ -41,6 +44,13 @@ pub(super) fn is_refusal(response: &HeaderMap) -> bool {
         && response
             .get(OUTCOME_HEADER)
             .is_some_and(|outcome| outcome == NOT_EXECUTED)
+}
+
+/// Whether a node has refused the connection without reading the request.
+pub(super) fn is_at_connection_limit(response: &HeaderMap) -> bool {
+    response
+        .get(ERROR_HEADER)
+        .is_some_and(|error| error == TOO_MANY_CONNECTIONS)
 }
 
 /// The time that a call may spend waiting for a node.
@@ -85,6 +95,17 @@ impl Hold {
             let value = HeaderValue::try_from(left_ms + "m").expect("digits and a letter");
             request.insert(TIMEOUT_HEADER, value);
         }
+    }
+
+    /// Whether the call would fail if it were taken from a node that has fallen silent.
+    pub(super) fn needs_grace(&self) -> bool {
+        let is_unary_read = self
+            .policy
+            .method
+            .is_some_and(|method| method.kind() == Kind::Unary && retry_rule(method).is_safe_to_repeat);
+        // The balancer repeats an interrupted read only once.
+        let is_repeated_here = is_unary_read && !self.has_retried;
+        !is_repeated_here && !self.policy.survives_interruption()
     }
 
     /// Whether the call goes on waiting after a node has refused it.

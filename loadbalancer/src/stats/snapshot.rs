@@ -241,7 +241,9 @@ fn backend_snapshot(backend: &Backend) -> BackendSnapshot {
         errors: counters.errors.load(Relaxed),
         retries: counters.retries.load(Relaxed),
         ejections: counters.ejections.load(Relaxed),
-        connections: backend.http2.connections() + backend.http1.connections(),
+        connections: backend.http2.connections()
+            + backend.http2_with_grace.connections()
+            + backend.http1.connections(),
         checks: counters.checks.load(Relaxed),
         checks_failed: counters.checks_failed.load(Relaxed),
         last_check: backend.last_check().map(|check| CheckSnapshot {

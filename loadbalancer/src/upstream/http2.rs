@@ -55,6 +55,8 @@ const NODE_PINGS: Pings = Pings {
     probe_timeout: Duration::from_millis(500),
     pause: Duration::ZERO,
 };
+/// How long a silent node keeps the calls that nobody would repeat. It may only be busy.
+pub(crate) const SILENCE_GRACE: Duration = NODE_PINGS.timeout;
 /// gRPC servers close a connection with `too_many_pings` if they get more than one in five minutes, and a service may be too busy to answer
 /// at once. These are gRPC's own times.
 const SERVICE_PINGS: Pings = Pings {
@@ -73,6 +75,7 @@ pub(crate) struct Http2Pool {
     /// Held while connecting, so that all waiting requests share one attempt. Holds the last failure and its time.
     connecting: tokio::sync::Mutex<Option<(ConnectError, Instant)>>,
     probe: Arc<Notify>,
+    pings: Pings,
 }
 
 /// A connection that accepts requests. Once this is dropped, it ends with its last stream.
@@ -152,13 +155,25 @@ impl Http2Pool {
     /// A pool without connections yet.
     #[must_use]
     pub(crate) fn new(dial: Dial, limits: &Limits) -> Self {
+        let pings = match dial.protocol {
+            Protocol::Http => NODE_PINGS,
+            Protocol::Http2 | Protocol::Grpc => SERVICE_PINGS,
+        };
         Http2Pool {
+            pings,
             dial,
             limits: *limits,
             open: Mutex::default(),
             connecting: tokio::sync::Mutex::default(),
             probe: Arc::default(),
         }
+    }
+
+    /// Lets the connections outlast a silence of up to [`SILENCE_GRACE`].
+    #[must_use]
+    pub(crate) fn with_grace(mut self) -> Self {
+        self.pings.probe_timeout = SILENCE_GRACE;
+        self
     }
 
     /// Pings the connections with open streams, because the backend may be frozen. Those that stay silent
@@ -246,10 +261,7 @@ impl Http2Pool {
             .map_err(|_| ConnectError::Timeout(limit))?
             .map_err(|_| ConnectError::Handshake)?;
         let ping = connection.ping_pong().expect("taken once");
-        let pings = match self.dial.protocol {
-            Protocol::Http => NODE_PINGS,
-            Protocol::Http2 | Protocol::Grpc => SERVICE_PINGS,
-        };
+        let pings = self.pings;
         let backend = self.dial.addr;
         let shared = Arc::clone(&state);
         let probe = Arc::clone(&self.probe);

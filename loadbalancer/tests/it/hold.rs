@@ -9,7 +9,7 @@ use kv_proto::internals::hold::time_left;
 use loadbalancer::Kind;
 use parking_lot::Mutex;
 
-use crate::retry::hangs_up;
+use crate::retry::{hangs_up, node_that_can_freeze};
 use crate::support::*;
 
 type Header = (&'static str, &'static str);
@@ -154,4 +154,50 @@ async fn the_go_client_is_told_to_repeat_an_interrupted_call_only_if_that_is_saf
         let error = call(&rig, method, &[GO]).await;
         assert!(error.ends_with("connection lost"), "{error}");
     }
+}
+
+#[tokio::test]
+async fn rest_requests_leave_a_node_at_its_connection_limit() {
+    let (full_node, _) =
+        node_that_refuses_twice(&[("quorate-error", "too_many_connections"), NOT_EXECUTED]).await;
+    let other = TestBackend::echo("other").await;
+    let rig = Rig::nodes(&[&full_node, &other]).await;
+
+    for _ in 0..2 {
+        let put = Request::put("/v1/kv/a")
+            .header("host", "a")
+            .body(full("x"))
+            .unwrap();
+        assert_eq!(rig.http1(Kind::Node, put).await.1, "other:x");
+    }
+    assert_eq!(full_node.count(), 1);
+}
+
+#[tokio::test]
+async fn a_silent_node_keeps_a_write_longer_if_nobody_would_repeat_it() {
+    let (addr, freeze) = node_that_can_freeze().await;
+    let mut config = config();
+    config.check.timeout = std::time::Duration::from_millis(500);
+    let rig = Rig::start(config).await;
+    rig.names.set("nodes", [addr]);
+    rig.until_usable(Kind::Node, 1).await;
+
+    let in_flight_after_own_call = async {
+        call(&rig, Method::Put, &[("quorate-client", "1")]).await;
+        rig.backend(Kind::Node, addr).unwrap().in_flight
+    };
+    let (in_flight, error, ()) = tokio::join!(
+        in_flight_after_own_call,
+        call(&rig, Method::Put, &[GRPCIO]),
+        async {
+            rig.until(Kind::Node, "both calls are sent", |pool| {
+                pool.backends[0].connections == 2
+            })
+            .await;
+            freeze.send(true).unwrap();
+        }
+    );
+
+    assert_eq!(in_flight, 1);
+    assert!(error.ends_with("connection lost"), "{error}");
 }

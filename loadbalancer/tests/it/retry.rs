@@ -400,8 +400,7 @@ async fn no_answer_in_time() {
 }
 
 /// A stopped node (SIGSTOP) keeps its connections but answers nothing, not even pings.
-#[tokio::test]
-async fn a_frozen_node_loses_its_requests_to_the_others() {
+pub(crate) async fn node_that_can_freeze() -> (std::net::SocketAddr, tokio::sync::watch::Sender<bool>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let (freeze, frozen) = tokio::sync::watch::channel(false);
@@ -424,6 +423,12 @@ async fn a_frozen_node_loses_its_requests_to_the_others() {
             });
         }
     });
+    (addr, freeze)
+}
+
+#[tokio::test]
+async fn a_frozen_node_loses_its_requests_to_the_others() {
+    let (addr, freeze) = node_that_can_freeze().await;
     let good = TestBackend::echo("good").await;
     let mut config = config();
     config.check.timeout = Duration::from_millis(500);

@@ -37,7 +37,7 @@ const GATEWAY_REQUIRE_LEADER_HEADER: HeaderName = HeaderName::from_static("grpc-
 pub const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
 /// How long a call without a deadline is held.
-const DEFAULT_HOLD: Duration = Duration::from_secs(60);
+pub const DEFAULT_HOLD: Duration = Duration::from_secs(60);
 /// How long a call is held if its sender will repeat it.
 const BRIEF_HOLD: Duration = Duration::from_secs(1);
 /// Each attempt of the Go client is held for at least this fraction of its remaining time.
@@ -117,6 +117,12 @@ impl HoldPolicy {
     #[must_use]
     pub fn is_repeated(self) -> bool {
         self.client == Client::Quorate || self.is_repeated_by_balancer || self.go_retry() != GoRetry::Never
+    }
+
+    /// Whether the client repeats the call even if it breaks off with an unknown outcome.
+    #[must_use]
+    pub fn survives_interruption(self) -> bool {
+        matches!(self.go_retry(), GoRetry::Unavailable | GoRetry::Reconnect)
     }
 
     /// Whether a refusal must be "there is no connection available" for the client to try again.
