@@ -44,7 +44,6 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the request at the front of the queue checks for stalled responses.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The header with the time that is left until the deadline of a gRPC call.
 
 /// How a response is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

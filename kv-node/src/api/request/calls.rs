@@ -12,7 +12,7 @@ use kv_core::{Caller, Command, Range, RangeResult, Response, Txn};
 use kv_proto::etcdserverpb::ResponseHeader;
 use kv_store::{RangePieces, SweepStep};
 use tokio::{
-    sync::{Semaphore, SemaphorePermit},
+    sync::{Semaphore, SemaphorePermit, watch},
     time::Instant,
 };
 
@@ -187,21 +187,10 @@ impl Api {
     pub(in crate::api) fn cut_off(&self, grace: Duration) -> BoxFuture<'static, ApiError> {
         let node = self.0.node.clone();
         Box::pin(async move {
-            // The sender lives as long as the node.
-            let mut leaderless = node.leaderless();
-            let stays_leaderless = async {
-                loop {
-                    let _ = leaderless.wait_for(|leaderless| *leaderless).await;
-                    let has_leader = leaderless.wait_for(|leaderless| !leaderless);
-                    if grace.is_zero() || tokio::time::timeout(grace, has_leader).await.is_err() {
-                        return;
-                    }
-                }
-            };
             tokio::select! {
                 biased;
                 () = node.superseded() => ApiError::not_promoted(),
-                () = stays_leaderless => ReadBarrierError::NoLeader.into(),
+                () = stays_set(node.leaderless(), grace) => ReadBarrierError::NoLeader.into(),
             }
         })
     }
@@ -209,7 +198,7 @@ impl Api {
     /// Like [`Api::cut_off`], and also once this node no longer stores what its leader commits. It can still renew leases then.
     pub(in crate::api) fn misses_changes(&self, grace: Duration) -> BoxFuture<'static, ApiError> {
         let cut_off = self.cut_off(grace);
-        let left_behind = self.left_behind();
+        let left_behind = self.left_behind(Duration::ZERO);
         Box::pin(async move {
             tokio::select! {
                 biased;
@@ -219,14 +208,14 @@ impl Api {
         })
     }
 
-    /// Resolves once this node knows that the cluster commits entries which it does not store or apply. After the error, etcd's client
-    /// resumes its watches on another member.
-    pub(in crate::api) fn left_behind(&self) -> BoxFuture<'static, ApiError> {
-        let mut left_behind = self.0.node.inner.leadership.serving().left_behind.subscribe();
+    /// Resolves once the cluster has committed entries for `grace` that this node does not store or
+    /// apply. After the error, etcd's Go client resumes its watches on another member.
+    pub(in crate::api) fn left_behind(&self, grace: Duration) -> BoxFuture<'static, ApiError> {
+        let left_behind = self.0.node.inner.leadership.serving().left_behind.subscribe();
         // The sender lives as long as the node.
         let node = self.0.node.clone();
         Box::pin(async move {
-            let _ = left_behind.wait_for(|is_behind| *is_behind).await;
+            stays_set(left_behind, grace).await;
             drop(node);
             ApiError::CatchingUp
         })
@@ -421,6 +410,17 @@ impl Api {
                 }
                 SweepStep::Pinned => return Err(UpkeepError::SnapshotRead.into()),
             }
+        }
+    }
+}
+
+/// Resolves once a flag has been set for `grace`. Its sender must outlive the wait.
+async fn stays_set(mut flag: watch::Receiver<bool>, grace: Duration) {
+    loop {
+        let _ = flag.wait_for(|is_set| *is_set).await;
+        let cleared = flag.wait_for(|is_set| !is_set);
+        if grace.is_zero() || tokio::time::timeout(grace, cleared).await.is_err() {
+            return;
         }
     }
 }

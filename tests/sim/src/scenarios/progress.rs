@@ -252,3 +252,80 @@ fn a_member_whose_disk_hangs_renews_leases_and_ends_its_watches() {
         three.stop().await;
     });
 }
+
+#[test]
+fn a_stalled_member_sends_progress_only_to_the_watches_that_it_has_served() {
+    simulate(async |world| {
+        let three = Three::start(world).await;
+        let create = br#"{"create_request": {"key": "YQ=="}}"#;
+        let served = three.cluster.send(2, resuming_watch(), create).await;
+
+        three.cluster.machine(2).set_log_full(true);
+        let write = async {
+            loop {
+                three.nodes[0].put("other", "1").await;
+                sleep(POLL * 5).await;
+            }
+        };
+        let responses = tokio::select! {
+            ended = timeout(DEADLINE, text(served)) => ended.expect("the watch ends"),
+            never = write => never,
+        };
+        assert_eq!(count_progress(&responses), 1, "{responses}");
+
+        // A stream can end before it has read its request, so one attempt would prove little.
+        for _ in 0..10 {
+            let reopened = three.cluster.send(2, resuming_watch(), create).await;
+            let responses = text(reopened).await;
+            assert_eq!(count_progress(&responses), 0, "{responses}");
+        }
+        three.stop().await;
+    });
+}
+
+/// A watch of a client that resumes it after an error.
+fn resuming_watch() -> http::request::Builder {
+    Request::post("/v3/watch").header("quorate-client", "test")
+}
+
+#[test]
+fn a_stalled_member_holds_the_watches_of_clients_that_would_not_resume_them() {
+    simulate(async |world| {
+        let three = Three::start(world).await;
+        let create = br#"{"create_request": {"key": "YQ=="}}"#;
+        let resuming = three.cluster.send(2, resuming_watch(), create).await;
+        let held = three.cluster.send(2, Request::post("/v3/watch"), create).await;
+
+        three.cluster.machine(2).set_log_full(true);
+        let write = async {
+            loop {
+                three.nodes[0].put("other", "1").await;
+                sleep(POLL * 5).await;
+            }
+        };
+        let delay = async {
+            let (first, second) = tokio::join!(end_time(resuming), end_time(held));
+            second - first
+        };
+        let delay = tokio::select! {
+            delay = timeout(Duration::from_secs(100), delay) => delay.expect("both watches end"),
+            never = write => never,
+        };
+
+        assert_eq!(delay.as_secs_f32().round(), 60.0);
+        three.stop().await;
+    });
+}
+
+async fn end_time(stream: Response<Body>) -> tokio::time::Instant {
+    text(stream).await;
+    tokio::time::Instant::now()
+}
+
+/// The progress notifications among the gateway's responses to an idle watch.
+fn count_progress(responses: &str) -> usize {
+    responses
+        .lines()
+        .filter(|line| line.contains("\"result\"") && !line.contains("\"created\""))
+        .count()
+}

@@ -115,7 +115,7 @@ async fn serve(
     session.require_not_retired()?;
     let feed = session.node().hub().feed();
     let feed = feed.ok_or(ReadBarrierError::TooManyRequests)?;
-    let served = WatchStream::new(session, requests, feed, needs_leader);
+    let served = WatchStream::new(session, requests, feed);
     let answers = futures::stream::unfold(Box::new(served), async |mut served| {
         let answer = served.next().await?;
         Some((answer, served))
