@@ -21,7 +21,6 @@ use std::{
 use futures::future::BoxFuture;
 use http::{HeaderMap, Request, Uri};
 use hyper::body::Incoming;
-use kv_proto::internals::hold::CONNECTION_WINDOW_BYTES;
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
@@ -30,7 +29,7 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::sniff::{PREFACE, Sniffed};
+use crate::{frames, sniff::Sniffed};
 
 /// Visits begin at multiples of this period. Together with `WAIT_MIN` and `GRACE`, it must stay below Kubernetes' probe timeout of 1 s.
 const PERIOD: Duration = Duration::from_millis(300);
@@ -43,14 +42,8 @@ const GRACE: Duration = Duration::from_millis(100);
 
 /// A client that sends more than this before its first request is not held back.
 const HELD_BYTES_MAX: usize = 4 << 10;
-const FRAME_HEAD_BYTES: usize = 9;
-const HEADERS: u8 = 0x1;
-const GOAWAY: u8 = 0x7;
-const WINDOW_UPDATE: u8 = 0x8;
-/// The window of a new connection.
-const FIRST_WINDOW_BYTES: u32 = 65_535;
 /// The debug data of GOAWAY. Libraries show it in their error if the retry fails too.
-const REASON: &[u8] = b"quorate: this node is starting, see /readyz";
+const REASON: &str = "quorate: this node is starting, see /readyz";
 
 type Service<R> = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, R> + Send>;
 
@@ -136,19 +129,9 @@ fn until_next_visit(now: Duration) -> Duration {
 }
 
 /// Whether the first bytes of a connection show that its client needs no holding back: it has sent a request, or is Quorate's client or balancer.
-/// The latter two also wait for SETTINGS, but try one server at a time, and retry calls that were refused. All their releases ask for the
-/// largest window.
+/// The latter two also wait for SETTINGS, but try one server at a time, and retry calls that were refused.
 fn is_exempt(bytes: &[u8]) -> bool {
-    let largest = (CONNECTION_WINDOW_BYTES - FIRST_WINDOW_BYTES).to_be_bytes();
-    let mut frames = bytes.get(PREFACE.len()..).unwrap_or_default();
-    while let Some((&[high, middle, low, kind, ..], rest)) = frames.split_first_chunk::<FRAME_HEAD_BYTES>() {
-        if kind == HEADERS || (kind == WINDOW_UPDATE && rest.starts_with(&largest)) {
-            return true;
-        }
-        let length = u32::from_be_bytes([0, high, middle, low]);
-        frames = rest.get(length as usize..).unwrap_or_default();
-    }
-    false
+    frames::has_request(bytes) || frames::is_from_quorate(bytes)
 }
 
 /// A connection whose waiting calls are either all admitted, or all repeated elsewhere.
@@ -243,10 +226,7 @@ impl Visit {
 
 /// Tells a client that none of its calls was processed. hyper can only say that of calls which it has not read yet.
 pub(crate) async fn send_away(stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
-    // The last stream that was processed, and the error code, are both 0.
-    let payload = [&[0; 8], REASON].concat();
-    let head = [0, 0, payload.len() as u8, GOAWAY, 0, 0, 0, 0, 0];
-    stream.write_all(&[&head[..], &payload].concat()).await?;
+    stream.write_all(&frames::go_away(REASON)).await?;
     stream.shutdown().await
 }
 
@@ -255,8 +235,11 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::sniff::PREFACE;
 
+    const HEADERS: u8 = 0x1;
     const SETTINGS: u8 = 0x4;
+    const WINDOW_UPDATE: u8 = 0x8;
 
     fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
         [&[0, 0, payload.len() as u8, kind, 0, 0, 0, 0, 0], payload].concat()
