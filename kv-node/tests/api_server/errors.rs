@@ -8,6 +8,8 @@ const ROWS: [&str; 2] = [
     include_str!("../../src/api/errors.rs"),
     include_str!("../../src/api/errors/cluster.rs"),
 ];
+/// The texts that the tables share with clients.
+const MESSAGES: &str = include_str!("../../../crates/proto/src/internals/messages.rs");
 /// The errors of watches, whose texts are in attributes.
 const WATCHES: &str = include_str!("../../src/api/etcd/watch/stream.rs");
 
@@ -59,10 +61,20 @@ fn texts() -> Vec<&'static str> {
     });
     let watches = own_lines(WATCHES).filter(|line| line.starts_with("#[error("));
     let mut texts: Vec<&str> = rows.chain(watches).flat_map(literals).collect();
+    texts.extend(shared_texts());
     texts.retain(|text| text.contains(' '));
     texts.sort_unstable();
     texts.dedup();
     texts
+}
+
+/// The shared texts to which the tables refer.
+fn shared_texts() -> impl Iterator<Item = &'static str> {
+    MESSAGES.split("pub const ").skip(1).filter_map(|definition| {
+        let reference = format!("messages::{}", definition.split_once(':')?.0);
+        let is_used = ROWS.iter().any(|source| source.contains(&reference));
+        is_used.then(|| literals(definition)[0])
+    })
 }
 
 /// The lines of a source file above its unit tests.

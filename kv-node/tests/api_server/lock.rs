@@ -150,7 +150,11 @@ async fn who_stops_waiting_leaves_the_line() {
     server.places("l", 2).await;
     let node = server.node.clone();
     server.stop().await;
-    assert_eq!(refusal(done(again).await), stopped());
+    let interrupted = done(again).await;
+    let metadata = interrupted.as_ref().unwrap_err().metadata();
+    assert_eq!(metadata.get("quorate-error").unwrap(), "stopped");
+    assert_eq!(metadata.get("quorate-outcome").unwrap(), "unknown");
+    assert_eq!(refusal(interrupted), stopped());
     assert_eq!(node.store().keys(), 3, "two places and the harness's key");
 }
 

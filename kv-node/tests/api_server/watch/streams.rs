@@ -145,6 +145,22 @@ async fn at_shutdown_unrequested_progress_goes_only_to_watches_that_could_not_re
 }
 
 #[tokio::test]
+async fn at_shutdown_progress_that_a_client_already_has_is_not_repeated() {
+    let server = Server::start().await;
+    let mut talk = Talk::begin(server.url("")).await;
+    talk.create(of("idle")).await;
+    talk.put("other", "1").await;
+    talk.put("other", "2").await;
+    talk.compact(2).await;
+    talk.progress().await;
+    talk.hear().await;
+
+    let responses = tokio::spawn(talk.answers.collect::<Vec<_>>());
+    server.stop().await;
+    assert_eq!(responses.await.unwrap().into_iter().flatten().count(), 0);
+}
+
+#[tokio::test]
 async fn without_a_leader_watches_that_require_one_are_refused_and_others_stay_open() {
     let server = Server::start_without_quorum().await;
     let watch = |needs_leader: bool| {

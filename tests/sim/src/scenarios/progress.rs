@@ -1,6 +1,6 @@
 //! Members that hear the leader but store nothing: what their clients get, and what the leader says about them.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use http::{HeaderMap, Request, Response, StatusCode};
 use kv_node::internals::{Dial, MemberHealth, Report};
