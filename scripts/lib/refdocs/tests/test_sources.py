@@ -26,7 +26,7 @@ class Additions(unittest.TestCase):
     def test_an_error_needs_a_remedy(self):
         self.assert_fails("kv-node", "Error::EmptyKey => invalid(", 'Error::New => invalid("new", "quorate: new"),\n', "node new")
         self.assert_fails("kv-node", "BodyError::BrokeOff => Problem", 'New => Problem::bad_request("new", "why"),\n', "rest new")
-        arm = '(ProxyError::New, _) => row(Http::GONE, Code::Internal, "unknown", "new"),\n'
+        arm = 'ProxyError::New => "new",\n(ProxyError::New, _) => row(Http::GONE, Code::Internal, "unknown", "new"),\n'
         self.assert_fails("loadbalancer", "(ProxyError::Full, _) => row(", arm, "balancer New")
 
     def test_an_error_of_an_unknown_form_is_not_skipped(self):
