@@ -218,3 +218,33 @@ async fn a_node_that_comes_later_knows_the_users() {
     assert_eq!(there.get().await, Err(Code::InvalidArgument));
     stop_all(vec![first, late]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_our_client_is_told_that_a_user_cannot_have_a_password() {
+    let launcher = Launcher::new(1);
+    let nodes = launcher.found().await;
+    let mut auth = Client::of(&launcher.machines[0]).auth();
+    let user = AuthUserAddRequest {
+        name: "ann".into(),
+        options: Some(kv_proto::authpb::UserAddOptions { no_password: true }),
+        ..Default::default()
+    };
+    auth.user_add(user).await.unwrap();
+
+    let change = AuthUserChangePasswordRequest {
+        name: "ann".into(),
+        password: "new".into(),
+        ..Default::default()
+    };
+    auth.user_change_password(change.clone()).await.unwrap();
+
+    let mut request = Request::new(change);
+    request
+        .metadata_mut()
+        .insert("quorate-client", "1".parse().unwrap());
+    assert_eq!(
+        auth.user_change_password(request).await.unwrap_err().message(),
+        "quorate: the user was created with --no-password, and cannot have a password"
+    );
+    stop_all(nodes).await;
+}
