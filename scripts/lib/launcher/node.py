@@ -48,6 +48,8 @@ class Node:
     # Serves /readyz without TLS, as in kubeadm's manifest.
     probe_port: int | None = None
     call_seconds_max: float = CALL_SECONDS_MAX
+    # Even if clients need TLS.
+    has_plain_peer_port: bool = False
 
     @staticmethod
     def on_free_ports(name: str, processes: Processes, credentials: Credentials | None = None) -> "Node":
@@ -72,7 +74,7 @@ class Node:
 
     @property
     def peer_url(self) -> str:
-        return self._url(self.peer_port)
+        return f"http://{self.host}:{self.peer_port}" if self.has_plain_peer_port else self._url(self.peer_port)
 
     @property
     def flags(self) -> Flags:

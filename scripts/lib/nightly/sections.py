@@ -130,7 +130,7 @@ def _outages(context: Context) -> list[Step]:
 def _clients(context: Context) -> list[Step]:
     """A step runs one outage in all setups."""
     return [
-        Step(name, ["scripts/chaos/outages", "--clients", name, "--jobs", "4", *_out(context, name)], _workers(context, index))
+        Step(name, ["scripts/chaos/outages", "--clients", name, *_out(context, name)], _workers(context, index))
         for index, name in enumerate(_shuffled(context, OUTAGES))
     ]
 

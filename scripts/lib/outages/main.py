@@ -51,7 +51,7 @@ def main(description: str) -> int:
     mode.add_argument("--faults", type=arguments.some_of(FAULTS), default=list(FAULTS), metavar="A,B", help=f"some of {', '.join(FAULTS)}")
     parser.add_argument("--etcd", action="store_true", help="run etcd too; its results do not change the verdict")
     parser.add_argument("--seconds", type=int, default=20, metavar="N", help="how long each fault lasts, 10 to 600 (default: 20)")
-    parser.add_argument("--untimed", action="store_true", help="for a busy machine: any pause passes that ends before the fault does")
+    parser.add_argument("--untimed", action="store_true", help="for a busy machine: any pause passes that ends before the fault does; --clients gets longer timeouts")
     parser.add_argument("--out", type=Path, metavar="DIR", help="an empty or new directory for logs and histories (default: below ./quorate-chaos)")
     _add_client_flags(parser)
 
@@ -87,7 +87,7 @@ def _compare_clients(args: argparse.Namespace, report: Report) -> None:
     _enter_namespaces(report, needs_etcd=True, clients=clients)
 
     outages = list(dict.fromkeys(args.clients or OUTAGES))
-    matrix = Matrix(args.setups, outages, clients, Path(os.environ[CLIENTS]), report.create_folder(args.out, "outages"))
+    matrix = Matrix(args.setups, outages, clients, not args.untimed, Path(os.environ[CLIENTS]), report.create_folder(args.out, "outages"))
     if args.reuse_etcd:
         matrix.reuse_etcd_results(args.reuse_etcd)
     with temporary_processes("outages") as processes:

@@ -34,13 +34,16 @@ LEASE_TTL_SECONDS = 300
 DEADLINE_SECONDS = 60
 POLL_SECONDS = 0.05
 # Dozens of new connections at once would overload an unoptimized build, which is another fault.
-START_SPREAD_SECONDS = 3
+START_SPREAD_SECONDS = 2
 CALL_SPREAD_SECONDS = 1
+# A call that hangs must not silence the other uses.
+TURN_SECONDS_MAX = 10
 WRITE_PAUSE_SECONDS_MAX = 0.2
 # Without this option, all channels of grpcio in a process share one connection.
 OWN_CONNECTION = [("grpc.use_local_subchannel_pool", 1)]
 ROOT_USES = {"auth-status", "auth-read", "member-update", "status", "alarms", "hash", "snapshot"}
 
+_turn = threading.Lock()
 _cues = {name: threading.Event() for name in ["before", "fault", "during", "after"]}
 
 
@@ -77,8 +80,13 @@ class Use:
         for cue in cues:
             _cues[cue].wait()
             self.report("calls", cue)
-            time.sleep(self.position * CALL_SPREAD_SECONDS)
-            if not call():
+            if cue == "during":
+                time.sleep(self.position * CALL_SPREAD_SECONDS)
+                response = call()
+            else:
+                response = _call_in_turn(call)
+
+            if not response:
                 return False
             self.report("served", cue)
         return True
@@ -133,13 +141,13 @@ def has_cue(name: str) -> bool:
 
 
 def run_library(uses: LibraryUses, connect: Callable[[Use], object]) -> None:
-    run(dict.fromkeys(uses, lambda use: uses[use.name](use, connect(use))))
+    run(dict.fromkeys(uses, lambda use: uses[use.name](use, _call_in_turn(lambda: connect(use)))))
 
 
 def run(uses: Uses) -> None:
     """Runs until the drill kills this process."""
-    # The clients must not starve the servers.
-    os.nice(10)
+    # Favours the servers. At a much lower priority, TLS handshakes time out on a busy machine.
+    os.nice(3)
 
     names = list(filter(_applies, uses))
     os.write(1, f"uses: {' '.join(names)}\n".encode())
@@ -152,6 +160,16 @@ def run(uses: Uses) -> None:
             time.sleep(POLL_SECONDS)
         event.set()
     threading.Event().wait()
+
+
+def _call_in_turn(call: Callable[[], object]) -> object:
+    """Outside the fault, the uses take turns, so that the load adapts to the machine."""
+    has_turn = _turn.acquire(timeout=TURN_SECONDS_MAX)
+    try:
+        return call()
+    finally:
+        if has_turn:
+            _turn.release()
 
 
 def _applies(name: str) -> bool:

@@ -20,13 +20,16 @@ STATS_PORT = 8404
 # One outage adds a member.
 MEMBERS_MAX = MEMBERS + 1
 GATEWAY_RETRY_SECONDS = 0.2
+# On a busy machine, the TLS handshakes of an unoptimized build take longer than the default timeouts.
+UNTIMED_NODE_FLAGS: Flags = {"heartbeat-interval": 250, "election-timeout": 2500}
+UNTIMED_BALANCER_FLAGS: Flags = {"check-interval": "1s", "check-timeout": "10s", "connect-timeout": "10s"}
 
 
 @dataclass(frozen=True)
 class Setup:
     # Whether clients connect to Quorate's balancer or `etcd gateway`, instead of a follower.
     has_proxy: bool
-    # Whether all connections use TLS with client certificates, and clients log in with passwords.
+    # Whether clients use TLS with certificates, and log in with passwords.
     is_secure: bool
 
 
@@ -43,7 +46,9 @@ class Deployment(Site):
     # Some waits read the metrics of all members, which is expensive.
     ready_poll_seconds = 0.5
 
-    def __init__(self, processes: Processes, setup: Setup, is_etcd: bool) -> None:
+    def __init__(self, processes: Processes, setup: Setup, is_etcd: bool, is_timed: bool) -> None:
+        """Without `is_timed`, timeouts are longer, and members connect to each other without TLS."""
+        self._is_timed = is_timed
         self.setup = setup
         self.is_etcd = is_etcd
         self.etcd = binaries.etcd()
@@ -58,12 +63,15 @@ class Deployment(Site):
     def add(self, name: str) -> Node:
         node = super().add(name)
         node.credentials = self.credentials
+        node.has_plain_peer_port = not self._is_timed
         node.probe_port = PROBE_PORT
         return node
 
     def deploy(self) -> None:
         if self.setup.is_secure:
             self._create_certificates()
+        if not self._is_timed:
+            self.flags |= UNTIMED_NODE_FLAGS
         self.start_all()
 
         self.etcdctl("role add app")
@@ -163,15 +171,15 @@ class Deployment(Site):
         hosts = [ROUTER, *map(address, range(MEMBERS_MAX))]
         output_of([self._quorate, "certs", self._certs, "--host", ",".join(hosts)])
 
-        self.flags |= self._server_flags() | {
-            "client-cert-auth": "true",
-            "peer-client-cert-auth": "true",
-            "peer-trusted-ca-file": self._certs / "peer-ca.pem",
-            "peer-cert-file": self._certs / "peer.pem",
-            "peer-key-file": self._certs / "peer-key.pem",
-            # The cheapest hash, because dozens of clients log in at once.
-            "bcrypt-cost": 4,
-        }
+        # The hash is the cheapest one, because dozens of clients log in at once.
+        self.flags |= self._server_flags() | {"client-cert-auth": "true", "bcrypt-cost": 4}
+        if self._is_timed:
+            self.flags |= {
+                "peer-client-cert-auth": "true",
+                "peer-trusted-ca-file": self._certs / "peer-ca.pem",
+                "peer-cert-file": self._certs / "peer.pem",
+                "peer-key-file": self._certs / "peer-key.pem",
+            }
         if self.is_etcd:
             # etcd's JSON gateway is a client of its own gRPC server.
             client = self._credentials("client")
@@ -192,11 +200,11 @@ class Deployment(Site):
             return
 
         flags = {"listen-client": listen, "listen-stats": f"{ROUTER}:{STATS_PORT}", "seed": self.endpoints}
+        if not self._is_timed:
+            flags |= UNTIMED_BALANCER_FLAGS
         if self.credentials:
             flags |= self._server_flags() | {"user": f"app:{PASSWORD}"}
             flags |= {f"backend-{name}": file for name, file in self.credentials.flags.items()}
-            # On a busy machine, the TLS handshakes of an unoptimized build exceed the defaults.
-            flags |= {"check-timeout": "5s", "connect-timeout": "5s"}
         self.processes.start("balancer", self._quorate, "balancer", *as_words(flags))
 
 

@@ -19,6 +19,7 @@ class Matrix:
     setups: list[str]
     outages: list[str]
     clients: list[str]
+    is_timed: bool
     # The directory of the installed clients.
     installed: Path
     out: Path
@@ -77,7 +78,7 @@ class Matrix:
         process = processes.add(trial.name)
         process.log = self.out / trial.name / "trial.log"
         process.env["PYTHONPATH"] = str(LIBRARY)
-        arguments = [trial.name, str(self.out), str(self.installed), *self.clients]
+        arguments = [trial.name, str(self.out), str(self.installed), "timed" if self.is_timed else "untimed", *self.clients]
         process.command = [*namespaces.python(namespaces.NETWORK_AND_MOUNTS), "-m", Trial.__module__, *arguments]
 
         # A trial that is killed at once would leave its members running.

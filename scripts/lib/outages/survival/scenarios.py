@@ -22,7 +22,7 @@ HEAD_START_CALLS_AT_SECONDS = 2
 CALL_SECONDS_MAX = 10
 SHORT_TOKEN_TTL_SECONDS = 10
 # Leaves time for the Go client's backoff after all members were down.
-LONG_SESSION_TTL_SECONDS = 45
+LONG_SESSION_TTL_SECONDS = 60
 
 
 @dataclass(frozen=True)

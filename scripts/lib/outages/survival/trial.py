@@ -34,11 +34,11 @@ class Trial:
         return f"{self.setup}.{self.outage}.{self.store}"
 
 
-def _run(trial: Trial, out: Path, installed: Path, clients: list[str]) -> None:
+def _run(trial: Trial, out: Path, installed: Path, clients: list[str], is_timed: bool) -> None:
     outage = OUTAGES[trial.outage]
     env = {name: os.environ[name] for name in INHERITED_VARIABLES if name in os.environ}
     with temporary_processes("outage", env, logs=out / trial.name) as processes:
-        deployment = Deployment(processes, SETUPS[trial.setup], is_etcd=trial.store == "etcd")
+        deployment = Deployment(processes, SETUPS[trial.setup], is_etcd=trial.store == "etcd", is_timed=is_timed)
         programs = _prepare(deployment, outage, installed, clients)
         failed_early = programs.uses.keys() - programs.running_uses()
 
@@ -86,8 +86,8 @@ def _is_decided(programs: Programs, reference: Path) -> bool:
 
 
 def _main() -> int:
-    name, out, installed, *clients = sys.argv[1:]
-    return exit_code(partial(_run, Trial(*name.split(".")), Path(out), Path(installed), clients))
+    name, out, installed, timing, *clients = sys.argv[1:]
+    return exit_code(partial(_run, Trial(*name.split(".")), Path(out), Path(installed), clients, timing == "timed"))
 
 
 if __name__ == "__main__":
