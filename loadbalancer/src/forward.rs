@@ -187,6 +187,14 @@ impl Delivery<'_> {
             return Err(ProxyError::Timeout);
         }
 
+        // Our client would take the usual error for a lost quorum.
+        if failure.is_connection_limit()
+            && self.attempt.hold.is_none()
+            && self.error == ProxyError::NotExecuted
+        {
+            self.error = ProxyError::Full;
+        }
+
         if !failure.is_certain() || self.attempt.has_lost_connection {
             if !self.may_execute_again() || is_aborted {
                 return Err(ProxyError::Broken);

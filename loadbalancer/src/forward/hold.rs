@@ -97,8 +97,13 @@ impl Hold {
         }
     }
 
-    /// Whether the call would fail if it were taken from a node that has fallen silent.
+    /// Whether the call could fail if it were taken from a node that has fallen silent.
     pub(super) fn needs_grace(&self) -> bool {
+        // An idle watch would resume at a revision that may have been compacted.
+        if self.policy.method == Some(Method::Watch) {
+            return true;
+        }
+
         let is_unary_read = self
             .policy
             .method

@@ -17,6 +17,8 @@ mod tunnel;
 
 use std::time::Duration;
 
+use kv_proto::internals::messages;
+
 pub(crate) use connect::{ConnectError, Dial};
 pub(crate) use http1::{Http1Connection, Http1Pool};
 pub(crate) use http2::{Http2Pool, SILENCE_GRACE};
@@ -104,6 +106,12 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
+    /// Whether the backend has refused the connection because it has too many. h2 exposes the
+    /// reason in a GOAWAY frame only as a part of its message.
+    pub(crate) fn is_connection_limit(&self) -> bool {
+        matches!(self, Failure::Closing(why) if why.contains(messages::TOO_MANY_CONNECTIONS))
+    }
+
     /// Whether the backend certainly did not execute the request.
     #[must_use]
     pub(crate) fn is_certain(&self) -> bool {
