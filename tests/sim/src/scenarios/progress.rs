@@ -300,7 +300,8 @@ fn a_stalled_member_holds_the_watches_of_clients_that_would_not_resume_them() {
         let write = async {
             loop {
                 three.nodes[0].put("other", "1").await;
-                sleep(POLL * 5).await;
+                // After many writes, a snapshot would let the member catch up.
+                sleep(Duration::from_secs(1)).await;
             }
         };
         let delay = async {
