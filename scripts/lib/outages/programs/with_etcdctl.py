@@ -88,7 +88,11 @@ def update_member(use: Use) -> bool:
 
 
 def read_first_event(use: Use) -> bool:
-    line = next(lines(use, f"watch {use.key}"))
+    watch = lines(use, f"watch {use.key}")
+    line = next(watch)
+    if line.startswith("progress notify") and "MOVES_GO_WATCHES" in os.environ:
+        line = next(watch)
+
     if line != "DELETE\n":
         raise UseFailed(line)
     return True

@@ -33,6 +33,9 @@ class Outage:
     # Whether `Programs.node` accepts connections that it cannot serve, while the others could.
     traps_new_connections: bool = False
     needs_disks: bool = False
+    # An intended difference from etcd: a member that lags makes the Go client resume its watches
+    # elsewhere, and may first send one progress notification.
+    moves_go_watches: bool = False
     # etcdctl renews its lease after a third of this, and so at least once during the fault.
     session_ttl_seconds: int = 3 * FAULT_SECONDS
     # If this is set, only the uses that keep a token in use run.
@@ -144,7 +147,7 @@ OUTAGES = {
     CONTROL: Outage(lambda programs: programs.cue("during")),
     "lost-quorum": Outage(_lose_quorum, spares_node=True),
     "cut-off": Outage(_cut_off, traps_new_connections=True),
-    "stalled-disk": Outage(_stall_disk, traps_new_connections=True, needs_disks=True),
+    "stalled-disk": Outage(_stall_disk, traps_new_connections=True, needs_disks=True, moves_go_watches=True),
     "rolling-restart": Outage(_restart_in_turn),
     "restart-without-quorum": Outage(lambda programs: _lose_quorum(programs, restarts=True), session_ttl_seconds=LONG_SESSION_TTL_SECONDS),
     "full-restart": Outage(_restart_all, session_ttl_seconds=LONG_SESSION_TTL_SECONDS),

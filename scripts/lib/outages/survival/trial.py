@@ -64,6 +64,8 @@ def _prepare(deployment: Deployment, outage: Outage, installed: Path, clients: l
     if outage.token_ttl_seconds:
         deployment.flags["auth-token-ttl"] = outage.token_ttl_seconds
         variables["TOKEN_TTL_SECONDS"] = str(outage.token_ttl_seconds)
+    if outage.moves_go_watches:
+        variables["MOVES_GO_WATCHES"] = "1"
     if outage.needs_disks:
         deployment.give_disks()
     deployment.deploy()
