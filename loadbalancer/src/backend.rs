@@ -9,12 +9,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use kv_client::Circuit;
+use kv_proto::internals::hold::DEFAULT_HOLD;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, futures::OwnedNotified};
 
 use crate::health::{FailureKind, Health, State, Thresholds};
 use crate::history::History;
-use crate::upstream::{Dial, Http1Pool, Http2Pool, Limits, SILENCE_GRACE};
+use crate::upstream::{Dial, Http1Pool, Http2Pool, Limits};
 
 /// Kind of a backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
@@ -120,7 +121,7 @@ pub(crate) struct Backend {
     is_concurrent: AtomicBool,
     /// Notified at each check that times out while it is down.
     frozen: Arc<Notify>,
-    /// Like `frozen`, once it has been so for [`SILENCE_GRACE`].
+    /// Like `frozen`, once it has been so for [`DEFAULT_HOLD`].
     frozen_beyond_grace: Arc<Notify>,
     frozen_since: Mutex<Option<Instant>>,
     name: Mutex<Option<String>>,
@@ -238,7 +239,7 @@ impl Backend {
         Arc::clone(&self.frozen).notified_owned()
     }
 
-    /// Resolves once it has been frozen for [`SILENCE_GRACE`].
+    /// Resolves once it has been frozen for [`DEFAULT_HOLD`].
     pub(crate) fn frozen_beyond_grace(&self) -> OwnedNotified {
         Arc::clone(&self.frozen_beyond_grace).notified_owned()
     }
@@ -252,7 +253,7 @@ impl Backend {
         }
 
         self.frozen.notify_waiters();
-        if frozen_since.get_or_insert_with(Instant::now).elapsed() >= SILENCE_GRACE {
+        if frozen_since.get_or_insert_with(Instant::now).elapsed() >= DEFAULT_HOLD {
             self.frozen_beyond_grace.notify_waiters();
         }
     }

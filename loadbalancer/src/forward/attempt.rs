@@ -102,7 +102,8 @@ impl<'a> Attempt<'a> {
     /// Resolves when the client of a stream should reconnect: the balancer stops, or the backend is frozen.
     pub(super) fn interruption(&self, backend: &Backend) -> BoxFuture<'static, ()> {
         let stopping = self.end_streams.clone().cancelled_owned();
-        let frozen = if self.needs_grace() {
+        // A node with a stalled disk misses its checks too, and holds these watches itself.
+        let frozen = if self.hold.is_some_and(|hold| !hold.policy.requires_leader) {
             backend.frozen_beyond_grace()
         } else {
             backend.frozen()

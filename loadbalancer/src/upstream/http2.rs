@@ -56,7 +56,7 @@ const NODE_PINGS: Pings = Pings {
     pause: Duration::ZERO,
 };
 /// How long a silent node keeps the calls that nobody would repeat. It may only be busy.
-pub(crate) const SILENCE_GRACE: Duration = NODE_PINGS.timeout;
+const SILENCE_GRACE: Duration = NODE_PINGS.timeout;
 /// gRPC servers close a connection with `too_many_pings` if they get more than one in five minutes, and a service may be too busy to answer
 /// at once. These are gRPC's own times.
 const SERVICE_PINGS: Pings = Pings {

@@ -21,7 +21,7 @@ use kv_proto::internals::messages;
 
 pub(crate) use connect::{ConnectError, Dial};
 pub(crate) use http1::{Http1Connection, Http1Pool};
-pub(crate) use http2::{Http2Pool, SILENCE_GRACE};
+pub(crate) use http2::Http2Pool;
 pub(crate) use stream::Http2Body;
 pub(crate) use tunnel::open_tunnel;
 
