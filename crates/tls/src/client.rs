@@ -102,15 +102,18 @@ impl ClientFiles {
 #[must_use]
 pub fn client_files(tls: &ClientTls) -> InUse {
     InUse {
-        validities: tls.files.current().validities.clone(),
-        failure: tls.files.failure(),
+        validities: tls.0.files.current().validities.clone(),
+        failure: tls.0.files.failure(),
     }
 }
 
 /// Opens TLS connections. From the first one on, it logs a daily warning while its certificate or
 /// its CAs are close to their expiry.
 #[derive(Clone)]
-pub struct ClientTls {
+pub struct ClientTls(ClientState);
+
+#[derive(Clone)]
+struct ClientState {
     files: Arc<Reloading<Configs>>,
     expiry_log: ExpiryLog,
 }
@@ -143,10 +146,10 @@ impl ClientTls {
         let revoked = files.allowed.revoked.as_ref().map(|file| &file.path);
         let paths = [&files.ca, &files.cert, &files.key].map(Option::as_ref);
         let paths = paths.into_iter().chain([revoked]).flatten().cloned().collect();
-        Ok(ClientTls {
+        Ok(ClientTls(ClientState {
             files: Arc::new(Reloading::new(paths, move || files.load(is_for_proxy))?),
             expiry_log: ExpiryLog::default(),
-        })
+        }))
     }
 
     /// Performs the handshake with the server `host` (a name, or an address without brackets), within
@@ -169,9 +172,9 @@ impl ClientTls {
                 format!("{host:?} is not a host name"),
             )
         })?;
-        self.expiry_log.start(&self.files);
+        self.0.expiry_log.start(&self.0.files);
 
-        let configs = self.files.current();
+        let configs = self.0.files.current();
         let config = match alpn {
             Alpn::Http2 => &configs.http2,
             Alpn::Http1 => &configs.http1,

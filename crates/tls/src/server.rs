@@ -149,8 +149,8 @@ impl AsRef<[Validity]> for Loaded {
 #[must_use]
 pub fn server_files(tls: &ServerTls) -> InUse {
     InUse {
-        validities: tls.files.current().validities.clone(),
-        failure: tls.files.failure(),
+        validities: tls.0.files.current().validities.clone(),
+        failure: tls.0.files.failure(),
     }
 }
 
@@ -158,18 +158,21 @@ pub fn server_files(tls: &ServerTls) -> InUse {
 /// seconds since 1970.
 #[must_use]
 pub fn client_expiry(tls: &ServerTls) -> Option<i64> {
-    tls.expiring_clients.next_expiry(unix_now_s())
+    tls.0.expiring_clients.next_expiry(unix_now_s())
 }
 
 /// Logs warnings about the dates of the server's certificate and CAs, until `tls` and its clones
 /// are dropped. Must be called on a Tokio runtime.
 pub fn log_server_expiry(tls: &ServerTls) {
-    tls.expiry_log.start(&tls.files);
+    tls.0.expiry_log.start(&tls.0.files);
 }
 
 /// Accepts TLS connections.
 #[derive(Clone)]
-pub struct ServerTls {
+pub struct ServerTls(ServerState);
+
+#[derive(Clone)]
+struct ServerState {
     files: Arc<Reloading<Loaded>>,
     expiry_log: ExpiryLog,
     expiring_clients: Arc<ExpiringClients>,
@@ -195,11 +198,11 @@ impl ServerTls {
             revoked,
         ];
         let paths = paths.into_iter().flatten().cloned().collect();
-        Ok(ServerTls {
+        Ok(ServerTls(ServerState {
             files: Arc::new(Reloading::new(paths, move || files.load())?),
             expiry_log: ExpiryLog::default(),
             expiring_clients: Arc::default(),
-        })
+        }))
     }
 
     /// Performs the handshake, within [`HANDSHAKE_TIMEOUT`]. Also returns the identity of the client, if
@@ -215,7 +218,7 @@ impl ServerTls {
             if !begins_tls(&stream).await? {
                 return Err(turn_away(stream).await);
             }
-            let acceptor = TlsAcceptor::from(self.files.current().config.clone());
+            let acceptor = TlsAcceptor::from(self.0.files.current().config.clone());
             match acceptor.accept(stream).into_fallible().await {
                 Ok(stream) => Ok(stream),
                 Err((error, stream)) => {
@@ -237,7 +240,8 @@ impl ServerTls {
         let (socket, session) = stream.get_ref();
         let certificate = session.peer_certificates().and_then(<[_]>::first);
         if let (Some(certificate), Ok(address)) = (certificate, socket.peer_addr()) {
-            self.expiring_clients
+            self.0
+                .expiring_clients
                 .observe(certificate, address.ip(), unix_now_s());
         }
 
