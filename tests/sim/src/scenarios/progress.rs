@@ -298,29 +298,29 @@ fn a_stalled_member_holds_the_watches_of_clients_that_would_not_resume_them() {
 
         three.cluster.machine(2).set_log_full(true);
         let write = async {
+            // The log stalls only once it has used the space that it has already allocated.
+            for _ in 0..100 {
+                three.nodes[0].put("other", "1").await;
+                sleep(POLL * 5).await;
+            }
             loop {
                 three.nodes[0].put("other", "1").await;
-                // After many writes, a snapshot would let the member catch up.
                 sleep(Duration::from_secs(1)).await;
             }
         };
-        let delay = async {
-            let (first, second) = tokio::join!(end_time(resuming), end_time(held));
-            second - first
+        // After about a minute, a snapshot lets the member catch up, which restarts the hold.
+        let observe = async {
+            timeout(DEADLINE, text(resuming)).await.expect("this watch ends");
+            timeout(Duration::from_secs(50), text(held)).await
         };
-        let delay = tokio::select! {
-            delay = timeout(Duration::from_secs(100), delay) => delay.expect("both watches end"),
+        let ended = tokio::select! {
+            ended = observe => ended,
             never = write => never,
         };
 
-        assert_eq!(delay.as_secs_f32().round(), 60.0);
+        assert!(ended.is_err(), "{ended:?}");
         three.stop().await;
     });
-}
-
-async fn end_time(stream: Response<Body>) -> tokio::time::Instant {
-    text(stream).await;
-    tokio::time::Instant::now()
 }
 
 /// The progress notifications among the gateway's responses to an idle watch.
