@@ -27,7 +27,7 @@ pub enum DateProblem {
     Expired,
     /// Its validity has not begun.
     NotYetValid,
-    /// It is valid, but overdue for renewal.
+    /// The certificate is valid, but overdue for renewal.
     Expiring,
 }
 

@@ -113,7 +113,7 @@ impl Hold {
         !is_repeated_here && !self.policy.survives_interruption()
     }
 
-    /// Whether the call goes on waiting after a node has refused it.
+    /// Whether the call is still held after a node has refused it.
     pub(super) fn continues_after_refusal(&self) -> bool {
         !self.policy.requires_leader && !self.is_over()
     }

@@ -193,7 +193,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     ///
     /// Programs do not expect notifications that they have not requested: Kubernetes, for example, passes them on as bookmarks. So a watch
     /// gets one only if it could not be resumed otherwise. A member that has fallen behind may not know the latest compaction.
-    /// It notifies only the streams that it served before, because a client with a single endpoint
+    /// Such a member notifies only its existing streams, because a client with a single endpoint
     /// reconnects again and again.
     fn close(&mut self, why: ApiError) {
         let fell_behind = matches!(why, ApiError::CatchingUp) && !self.opened_behind;
