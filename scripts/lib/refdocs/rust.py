@@ -137,11 +137,16 @@ def inner(expression: str) -> list[str]:
     return items(expression, len(re.split(r"[(\[]", expression)[0]) + 1)
 
 
+def unwrap_comment(comment: str) -> str:
+    """The text of a doc comment on one line."""
+    return " ".join(comment.replace("///", " ").split())
+
+
 def definitions(files: Sequence[Source], name: str) -> Iterator[Definition]:
     pattern = re.compile(rf"^((?: *///.*\n)*) *(?:pub\S* )?const {name}: [^=]+=\s*((?:{STRING}|[^;\"])+);", re.MULTILINE)
     for source in files:
         if f"const {name}:" in source.text:
-            yield from (Definition(source, found[1], found[2]) for found in pattern.finditer(source.text))
+            yield from (Definition(source, unwrap_comment(found[1]), found[2]) for found in pattern.finditer(source.text))
 
 
 def constant(crate: str, name: str, hint: str = "") -> Definition:

@@ -10,21 +10,25 @@ pub(crate) const ELECTION: u32 = 10;
 
 /// Declares each limit. Its comment becomes its row in the manual.
 macro_rules! limits {
-    ($(#[doc = $meaning:literal] $name:ident = $ticks:expr;)*) => {
-        $(#[doc = $meaning] pub(crate) const $name: u32 = $ticks;)*
+    ($($(#[doc = $meaning:literal])+ $name:ident = $ticks:expr;)*) => {
+        $($(#[doc = $meaning])+ pub(crate) const $name: u32 = $ticks;)*
 
         #[cfg(test)]
-        const ALL: &[(u32, &str)] = &[$(($name, $meaning)),*];
+        const ALL: &[(u32, &str)] = &[$(($name, concat!($($meaning),+))),*];
     };
 }
 
 /// Declares limits that do not depend on the election timeout. The unit is for the manual.
 macro_rules! fixed_limits {
-    ($(#[doc = $meaning:literal] $name:ident: $type:ty = $value:expr $(, $unit:literal)?;)*) => {
-        $(#[doc = $meaning] pub(crate) const $name: $type = $value;)*
+    ($(
+        $(#[doc = $meaning:literal])+
+        $name:ident: $type:ty = $value:expr $(, $unit:literal)?;
+    )*) => {
+        $($(#[doc = $meaning])+ pub(crate) const $name: $type = $value;)*
 
         #[cfg(test)]
-        const FIXED: &[(&dyn std::fmt::Debug, &str, &str)] = &[$((&$name, concat!($($unit)?), $meaning)),*];
+        const FIXED: &[(&dyn std::fmt::Debug, &str, &str)] =
+            &[$((&$name, concat!($($unit)?), concat!($($meaning),+))),*];
     };
 }
 
